@@ -171,6 +171,7 @@ fn exceeds_slowdown_limit<P>(demand: &Demand<'_, P>, state: &HostState<'_, P>) -
 
 #[cfg(test)]
 mod tests {
+
     use super::Admission::{Accept, Reject};
     use super::*;
     use crate::classes::CellEstimate;

@@ -3,9 +3,8 @@
 //! No node knows all shares. Owners send their project's share to hosts as a bid, and a host offers free capacity to the
 //! lowest bid. An owner declines if its present share is above the limit in the offer.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
+use starling_sorted::SortedMap;
 
 use crate::items::ItemRequest;
 use crate::resources::Resources;
@@ -25,7 +24,7 @@ const YIELD_MARGIN: f64 = 1.1;
 /// an item.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Amounts(BTreeMap<String, u64>);
+pub struct Amounts(SortedMap<String, u64>);
 
 impl Amounts {
     /// The amounts of `tasks` tasks.

@@ -244,6 +244,7 @@ fn fits(need: &Resources, have: &Resources) -> Result<(), Miss> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+
     use super::*;
 
     #[test]

@@ -297,6 +297,7 @@ fn ratio(have: u64, of: u64) -> f64 {
 
 #[cfg(test)]
 mod tests {
+
     use std::collections::BTreeMap;
 
     use super::*;

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use starling_sorted::{Order as _, SortedMap};
 
 use crate::constraint::{Constraint, Operator};
 
@@ -21,7 +22,7 @@ pub const MAX_NAME: usize = 32;
 const LIST_SUFFIX: &str = ".items";
 
 /// The amount of each named resource that a task needs, in thousandths: less than [`WHOLE`], or a multiple of it.
-pub type ItemRequest = BTreeMap<String, u32>;
+pub type ItemRequest = SortedMap<String, u32>;
 
 /// Whether `name` can name a resource: lowercase letters, digits and `-`, and not one of the built-in resources.
 pub fn is_resource_name(name: &str) -> bool {
@@ -97,11 +98,11 @@ pub struct AssignedItem {
 
 /// The items of a node, each with its unassigned part.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Items(BTreeMap<String, Vec<(String, u32)>>);
+pub struct Items(SortedMap<String, Vec<(String, u32)>>);
 
 impl Items {
     /// No items.
-    pub const NONE: Self = Self(BTreeMap::new());
+    pub const NONE: Self = Self(SortedMap::new());
 
     /// The items that a node's labels publish, all unassigned.
     pub fn from_labels(labels: &BTreeMap<String, String>) -> Self {
@@ -142,7 +143,7 @@ impl Items {
         for (resource, amount) in request {
             let (items, part) = split(*amount);
             let mut pool: Vec<_> = self.0.get_mut(resource).into_iter().flatten().collect();
-            pool.sort_by_key(|(_, free)| (*free < part, free.abs_diff(part)));
+            pool.order_by_key(|(_, free)| (*free < part, free.abs_diff(part)));
             for (id, free) in pool.into_iter().take(items as usize) {
                 *free = free.saturating_sub(part);
                 let (resource, id) = (resource.clone(), id.clone());
@@ -204,7 +205,7 @@ mod tests {
         #[test]
         fn no_item_is_assigned_beyond_its_whole(amounts in prop::collection::vec(prop_oneof![1..WHOLE, Just(WHOLE), Just(2 * WHOLE)], 1..30)) {
             let mut items = Items::from_labels(&node(4));
-            let mut sums: BTreeMap<String, u32> = BTreeMap::new();
+            let mut sums: SortedMap<String, u32> = SortedMap::new();
             for amount in amounts {
                 if items.tasks_for(&gpu(amount), 1) == 1 {
                     let assigned = items.take(&gpu(amount));

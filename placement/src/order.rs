@@ -8,7 +8,9 @@
 //! | which of a project's owners gets the offer | host | [`Waitlist`]: the fewest waiting tasks |
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+
+use starling_sorted::SortedMap;
 
 use crate::priority::Priority;
 use crate::resources::Resources;
@@ -56,16 +58,16 @@ impl<T, J> QueueKey<T, J> {
 #[derive(Clone, Debug)]
 pub struct RoundRobin<K> {
     last: u64,
-    order: BTreeMap<u64, K>,
-    turn: BTreeMap<K, u64>,
+    order: SortedMap<u64, K>,
+    turn: SortedMap<K, u64>,
 }
 
 impl<K> Default for RoundRobin<K> {
     fn default() -> Self {
         Self {
             last: 0,
-            order: BTreeMap::new(),
-            turn: BTreeMap::new(),
+            order: SortedMap::new(),
+            turn: SortedMap::new(),
         }
     }
 }

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use rand::{Rng, RngExt};
+use starling_sorted::Order as _;
 
 use crate::feasible::{Miss, Need, NodeFacts, NodeLoad, could_ever, feasible};
 use crate::fit::{Fit, FitScore};
@@ -216,7 +217,7 @@ fn rank<'a, K>(
             (score.total() + jitter, cached_node, score)
         })
         .collect();
-    keyed.sort_by(|a, b| b.0.total_cmp(&a.0));
+    keyed.order_by(|a, b| b.0.total_cmp(&a.0));
     let ranked = keyed.into_iter();
     ranked
         .map(|(_, cached_node, score)| (cached_node, score))

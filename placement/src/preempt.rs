@@ -1,6 +1,7 @@
 //! The choice of the tasks that are stopped to free capacity for another.
 
 use serde::{Deserialize, Serialize};
+use starling_sorted::Order as _;
 
 use crate::priority::Priority;
 
@@ -70,7 +71,7 @@ impl Cost {
 /// ```
 pub fn cheapest(costs: &[Cost], suffices: impl Fn(&[usize]) -> bool) -> Option<(Vec<usize>, Cost)> {
     let mut order: Vec<usize> = (0..costs.len()).collect();
-    order.sort_by_key(|at| costs[*at]);
+    order.order_by_key(|at| costs[*at]);
     if !suffices(&order) {
         return None;
     }

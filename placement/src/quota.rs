@@ -1,9 +1,9 @@
 //! The division of a project's quota among the owners of its jobs.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use starling_sorted::{Order as _, SortedMap};
 
 use crate::fairness::{Amounts, DEFAULT_WEIGHT, Share};
 use crate::priority::Priority;
@@ -82,7 +82,7 @@ pub fn divide(quota: &Amounts, owners: &[(&Amounts, &[Request])]) -> Vec<Amounts
 pub struct Precedence {
     /// The placed tasks that a higher priority may preempt.
     #[serde(rename = "p")]
-    pub preemptible: BTreeMap<Priority, Amounts>,
+    pub preemptible: SortedMap<Priority, Amounts>,
     /// The unplaced tasks above the priority `batch`, and whether the quota holds them back.
     #[serde(rename = "w")]
     pub waiting: Vec<(Request, bool)>,
@@ -100,7 +100,7 @@ pub fn next_ceiling(
     owners: &[&Precedence],
 ) -> Option<(usize, Ceiling)> {
     let mut waiting: Vec<_> = owners.iter().flat_map(|it| &it.waiting).collect();
-    waiting.sort_by_key(|(it, is_blocked)| (Reverse(it.priority), *is_blocked, it.since));
+    waiting.order_by_key(|(it, is_blocked)| (Reverse(it.priority), *is_blocked, it.since));
     waiting.into_iter().find_map(|(request, is_blocked)| {
         let lower = owners.iter().enumerate().flat_map(|(at, it)| {
             it.preemptible

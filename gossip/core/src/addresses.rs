@@ -1,8 +1,7 @@
 //! The address book: each peer's addresses from its static part, from discovery and from the previous run. A node is
 //! identified by its key, so a wrong address costs only a failed dial.
 
-use std::collections::BTreeSet;
-
+use starling_sorted::SortedSet;
 use starling_types::{NodeId, Time};
 
 use crate::config::{ADDRESS_SAVE_INTERVAL, MAX_TEXT};
@@ -47,7 +46,7 @@ impl Gossip {
 
     /// Outputs the address book for saving.
     pub(crate) fn save_addresses(&mut self, now: Time, out: &mut Vec<Output>) {
-        let mut nodes: BTreeSet<NodeId> = self.links.address_book.keys().copied().collect();
+        let mut nodes: SortedSet<NodeId> = self.links.address_book.keys().copied().collect();
         nodes.extend(self.view.entries().map(|entry| entry.node));
         nodes.retain(|node| *node != self.me && !self.is_removed(node));
         let seeds = nodes.into_iter().map(|node| Seed {

@@ -6,9 +6,9 @@
 //! charged; exchanges wait until the debt is paid off. A node also gets a one-time allowance at startup, when it must
 //! learn the whole view and a seed has many nodes to introduce.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_types::{NodeId, Time};
 
 const BURST_SECONDS: i64 = 5;
@@ -40,7 +40,7 @@ pub(crate) struct Budget {
     /// The second that the newest slot counts.
     second: u64,
     /// Bytes charged for each peer's frames, and the start of that period.
-    received: (BTreeMap<NodeId, usize>, Time),
+    received: (SortedMap<NodeId, usize>, Time),
 }
 
 impl Budget {
@@ -54,7 +54,7 @@ impl Budget {
             allowed_until: now + ALLOWANCE_DURATION,
             spent: [0; SLOTS],
             second: now.as_micros() / 1_000_000,
-            received: (BTreeMap::new(), now),
+            received: (SortedMap::new(), now),
         }
     }
 

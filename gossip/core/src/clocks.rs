@@ -1,9 +1,9 @@
 //! Clock skew detection. Nodes send their wall-clock time with each exchange. A clock that differs from the majority is
 //! considered wrong.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_types::{NodeId, Time};
 
 use crate::Gossip;
@@ -26,9 +26,9 @@ const SETBACK_DELAY: Duration = Duration::from_secs(2);
 /// time is not affected when the machine's clock is set.
 #[derive(Debug, Default)]
 pub(crate) struct Clocks {
-    reports: BTreeMap<NodeId, (i64, Time)>,
+    reports: SortedMap<NodeId, (i64, Time)>,
     /// Since when clocks seem to have gone back. Reports that have waited during a pause or a stall look like that.
-    setbacks: BTreeMap<NodeId, Time>,
+    setbacks: SortedMap<NodeId, Time>,
 }
 
 impl Clocks {

@@ -2,9 +2,9 @@
 //! period. Here a node probes its ring neighbours and the nodes that it works with, and only when they are silent.
 //! Detection time is therefore bounded instead of geometrically distributed, and any traffic replaces a probe.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use starling_sorted::{SortedMap, SortedSet};
 use starling_types::gossip::{Claim, GossipMessage, Rumour};
 use starling_types::{NodeId, Time};
 
@@ -44,22 +44,22 @@ pub(crate) struct Ping {
 #[derive(Debug, Default)]
 pub(crate) struct Detect {
     /// Nodes that are watched for this node's jobs, whether or not they are members.
-    pub(crate) extra: BTreeSet<NodeId>,
+    pub(crate) extra: SortedSet<NodeId>,
     /// Nodes that are not watched, but stay in the view for this node's jobs.
-    pub(crate) known: BTreeSet<NodeId>,
+    pub(crate) known: SortedSet<NodeId>,
     /// Number of consecutive requests for the nodes in both sets that are missing from the view.
     pub(crate) sought: u32,
     /// The members that are watched.
-    pub(crate) watch: BTreeSet<NodeId>,
-    pub(crate) pings: BTreeMap<NodeId, Ping>,
-    pub(crate) suspicions: BTreeMap<NodeId, Suspicion>,
+    pub(crate) watch: SortedSet<NodeId>,
+    pub(crate) pings: SortedMap<NodeId, Ping>,
+    pub(crate) suspicions: SortedMap<NodeId, Suspicion>,
     pub(crate) seq: u32,
     /// When all silent neighbours were last probed at once.
     pub(crate) swept: Option<Time>,
     /// See [`Gossip::longest_round_trip`].
     pub(crate) longest_round_trip: Duration,
     /// The sender and the time of the last indirect ack for each member whose dials fail.
-    pub(crate) intermediaries: BTreeMap<NodeId, (NodeId, Time)>,
+    pub(crate) intermediaries: SortedMap<NodeId, (NodeId, Time)>,
 }
 
 /// The time of the last direct or indirect evidence that a member is alive.

@@ -1,9 +1,8 @@
 //! Fetches static parts. Each is transferred once, requested by hash after a record refers to it: first from the
 //! record's sender, then from its own node or any other peer.
 
-use std::collections::BTreeMap;
-
 use serde_bytes::ByteBuf;
+use starling_sorted::SortedMap;
 use starling_types::gossip::{GossipMessage, MAX_STATICS};
 use starling_types::{NodeId, NodeStatic, Record, StaticHash, Time};
 use starling_units::Backoff;
@@ -101,7 +100,7 @@ impl Gossip {
         }
         let full = self.links.full;
         let random_peer = self.random_linked(1, &self.me.clone()).first().copied();
-        let mut by_target: BTreeMap<NodeId, Vec<StaticHash>> = BTreeMap::new();
+        let mut by_target: SortedMap<NodeId, Vec<StaticHash>> = SortedMap::new();
         let mut space = self.budget.available(now) / STATIC_BYTES;
         let soonest = if space > 0 {
             now + RETRY.first

@@ -40,11 +40,11 @@ mod timers;
 pub mod trust;
 mod view;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand_chacha::ChaCha12Rng;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_types::gossip::GossipMessage;
 use starling_types::{Load, NodeId, NodeStatic, OpenObservation, Signer, Time};
 
@@ -119,9 +119,9 @@ pub struct Gossip {
     timers: Timers,
     counters: Counters,
     /// Number of invalid records received from each peer.
-    quarantine: BTreeMap<NodeId, u64>,
+    quarantine: SortedMap<NodeId, u64>,
     /// The nodes that a user has removed.
-    removed: BTreeSet<NodeId>,
+    removed: SortedSet<NodeId>,
     roster: Arc<trust::Roster>,
     /// Urgent rumours of the present input.
     news: Vec<starling_types::gossip::Rumour>,
@@ -162,8 +162,8 @@ impl Gossip {
             health: LocalHealth::default(),
             timers: Timers::default(),
             counters: Counters::default(),
-            quarantine: BTreeMap::new(),
-            removed: BTreeSet::new(),
+            quarantine: SortedMap::new(),
+            removed: SortedSet::new(),
             roster: Arc::default(),
             news: Vec::new(),
             pending: Vec::new(),
@@ -194,7 +194,7 @@ impl Gossip {
         gossip
             .timers
             .set(Timer::Exchange, now + gossip.config.period);
-        let known: BTreeSet<NodeId> = seeds.iter().map(|seed| seed.node).collect();
+        let known: SortedSet<NodeId> = seeds.iter().map(|seed| seed.node).collect();
         for seed in seeds {
             for addr in seed.addrs.into_iter().rev() {
                 gossip.add_address(seed.node, addr);
@@ -445,7 +445,7 @@ impl Gossip {
     }
 
     /// The number of invalid records and static parts received from each peer, for a bounded number of peers.
-    pub const fn quarantined(&self) -> &BTreeMap<NodeId, u64> {
+    pub const fn quarantined(&self) -> &SortedMap<NodeId, u64> {
         &self.quarantine
     }
 

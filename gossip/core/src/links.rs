@@ -4,10 +4,10 @@
 //! watches and its recent exchange partners, and closes idle links first. This is HyParView's active view (Leitao et
 //! al. 2007), maintained on demand instead of by shuffles. Dead members are also dialled, at the lowest rate.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::RngExt;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_types::{NodeId, Time};
 
 use crate::addresses::SavedAddresses;
@@ -58,24 +58,24 @@ struct Peer {
 /// All peers that are linked, being dialled, or to be dialled.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
-    peers: BTreeMap<NodeId, Peer>,
-    linked: BTreeSet<NodeId>,
+    peers: SortedMap<NodeId, Peer>,
+    linked: SortedSet<NodeId>,
     /// A superset of the linked peers that are not live members.
-    pub(crate) strangers: BTreeSet<NodeId>,
+    pub(crate) strangers: SortedSet<NodeId>,
     /// The linked peers, oldest link first.
-    by_age: BTreeSet<(Time, NodeId)>,
+    by_age: SortedSet<(Time, NodeId)>,
     /// Neighbours in the ring, in a cluster beyond the link limit.
-    pub(crate) ring: BTreeSet<NodeId>,
+    pub(crate) ring: SortedSet<NodeId>,
     /// Peers whose links are not closed to stay within the limit.
-    kept: BTreeSet<NodeId>,
+    kept: SortedSet<NodeId>,
     /// Peers with an open call. Its bytes do not pass through the protocol.
-    calling: BTreeSet<NodeId>,
+    calling: SortedSet<NodeId>,
     /// Whether the nodes form a full mesh.
     pub(crate) full: bool,
     /// Exchanges to open when there is budget for them.
-    pub(crate) owed: BTreeSet<NodeId>,
+    pub(crate) owed: SortedSet<NodeId>,
     /// Addresses of seeds and of discovered nodes.
-    pub(crate) address_book: BTreeMap<NodeId, Vec<String>>,
+    pub(crate) address_book: SortedMap<NodeId, Vec<String>>,
     pub(crate) saved_addresses: Option<SavedAddresses>,
 }
 
@@ -84,7 +84,7 @@ impl Links {
         self.linked.contains(node)
     }
 
-    pub(crate) const fn linked(&self) -> &BTreeSet<NodeId> {
+    pub(crate) const fn linked(&self) -> &SortedSet<NodeId> {
         &self.linked
     }
 
@@ -329,7 +329,7 @@ impl Gossip {
     }
 
     /// Starts the dial loops for a subset of the seeds.
-    pub(crate) fn want_some(&mut self, now: Time, peers: BTreeSet<NodeId>) {
+    pub(crate) fn want_some(&mut self, now: Time, peers: SortedSet<NodeId>) {
         let mut begun = 0;
         for node in peers {
             if begun < MIN_SEED_LINKS || self.is_chosen(&node) {

@@ -22,9 +22,9 @@ mod report;
 mod summary;
 mod transfer;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use starling_sorted::{SortedMap, SortedSet};
 use starling_types::observation::{ALL, FORGET};
 use starling_types::{Freshness, NodeId, Observation, OpenObservation, Time};
 
@@ -84,16 +84,16 @@ type Rank = (Freshness, u64);
 #[derive(Debug)]
 pub struct Observations {
     limits: Limits,
-    cells: BTreeMap<u64, Arc<OpenObservation>>,
+    cells: SortedMap<u64, Arc<OpenObservation>>,
     /// The observations of each cell, by class and column.
-    rows: BTreeMap<String, BTreeMap<String, BTreeSet<Rank>>>,
-    ranks: BTreeSet<Rank>,
-    observers: BTreeMap<NodeId, BTreeSet<Rank>>,
+    rows: SortedMap<String, SortedMap<String, SortedSet<Rank>>>,
+    ranks: SortedSet<Rank>,
+    observers: SortedMap<NodeId, SortedSet<Rank>>,
     digest: Digest,
     /// The cells that changed since [`Observations::take_changed`].
-    changed: BTreeSet<(String, String)>,
+    changed: SortedSet<(String, String)>,
     /// The tags that changed since [`Observations::take_unsaved`].
-    unsaved: BTreeSet<u64>,
+    unsaved: SortedSet<u64>,
     /// Whether one of those changes does more than renew a stale observation.
     has_unsaved_news: bool,
 }
@@ -103,13 +103,13 @@ impl Observations {
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,
-            cells: BTreeMap::new(),
-            rows: BTreeMap::new(),
-            ranks: BTreeSet::new(),
-            observers: BTreeMap::new(),
+            cells: SortedMap::new(),
+            rows: SortedMap::new(),
+            ranks: SortedSet::new(),
+            observers: SortedMap::new(),
             digest: Digest::default(),
-            changed: BTreeSet::new(),
-            unsaved: BTreeSet::new(),
+            changed: SortedSet::new(),
+            unsaved: SortedSet::new(),
             has_unsaved_news: false,
         }
     }
@@ -129,7 +129,7 @@ impl Observations {
         self.has_unsaved_news |= !is_renewal;
         let node = open.seen.node;
         self.add(open);
-        let crowded = |ranks: Option<&BTreeSet<Rank>>, most: usize| {
+        let crowded = |ranks: Option<&SortedSet<Rank>>, most: usize| {
             let ranks = ranks.filter(|ranks| ranks.len() > most)?;
             ranks.first().map(|(_, tag)| *tag)
         };
@@ -178,7 +178,7 @@ impl Observations {
         let aggregated = self.cell(class, ALL).flat_map(|open| &open.seen.totals);
         let aggregated = aggregated.map(|total| total.column.as_str());
         let alone = alone.filter(|column| ![ALL, FORGET].contains(column));
-        let all: BTreeSet<&str> = alone.chain(aggregated).collect();
+        let all: SortedSet<&str> = alone.chain(aggregated).collect();
         all.into_iter()
     }
 
@@ -211,7 +211,7 @@ impl Observations {
     }
 
     /// The cells that changed since this was last asked, as class and column.
-    pub fn take_changed(&mut self) -> BTreeSet<(String, String)> {
+    pub fn take_changed(&mut self) -> SortedSet<(String, String)> {
         std::mem::take(&mut self.changed)
     }
 

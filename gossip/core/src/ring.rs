@@ -2,9 +2,9 @@
 //! equally with no coordination beyond the view (as with the successor list of Chord, Stoica et al. 2001). Neighbours
 //! watch each other, so a ping from either side serves both.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_sorted::SortedSet;
 use starling_types::{NodeId, Time};
 
 use crate::config::RING_WATCH;
@@ -26,14 +26,14 @@ impl Gossip {
         let me = self.me;
         let behind = RING_WATCH / 2;
         let ahead = RING_WATCH - behind;
-        let mut watch: BTreeSet<NodeId> = self.view.successors(&me).take(ahead).collect();
+        let mut watch: SortedSet<NodeId> = self.view.successors(&me).take(ahead).collect();
         watch.extend(self.view.predecessors(&me).take(behind));
         let extra = self.detect.extra.iter().copied();
         let is_live = |node: &NodeId| self.view.state(node).is_some_and(MemberState::is_live);
         watch.extend(extra.filter(is_live));
         watch.remove(&me);
         let full = self.view.live_len().max(self.remembered(now)) <= self.config.link_limit;
-        let mut ring = BTreeSet::new();
+        let mut ring = SortedSet::new();
         if !full {
             let half = self.config.ring_links / 2;
             ring.extend(self.view.successors(&me).take(half));
@@ -42,7 +42,7 @@ impl Gossip {
         if full == self.links.full && watch == self.detect.watch && ring == self.links.ring {
             return;
         }
-        let mut needed: BTreeSet<NodeId> = watch.difference(&self.detect.watch).copied().collect();
+        let mut needed: SortedSet<NodeId> = watch.difference(&self.detect.watch).copied().collect();
         needed.extend(ring.difference(&self.links.ring));
         if full && !self.links.full {
             needed.extend(self.view.live());

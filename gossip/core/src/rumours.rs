@@ -2,9 +2,9 @@
 //! Each is retransmitted a number of times that is logarithmic in the cluster size. Unlike in SWIM, urgent rumours are
 //! also sent immediately (see `dissemination`), so piggybacking serves the members that had no link at the time.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::{Order as _, SortedMap};
 use starling_types::gossip::{Claim, Rumour};
 use starling_types::{NodeId, Time};
 
@@ -25,7 +25,7 @@ struct Item {
 /// At most one rumour per node, the strongest.
 #[derive(Debug, Default)]
 pub(crate) struct Rumours {
-    items: BTreeMap<NodeId, Item>,
+    items: SortedMap<NodeId, Item>,
 }
 
 impl Rumours {
@@ -80,7 +80,7 @@ impl Rumours {
             .retain(|_, item| item.left > 0 && item.until > now);
         let mut owed: Vec<(u32, NodeId)> =
             self.items.iter().map(|(n, item)| (item.left, *n)).collect();
-        owed.sort_by(|a, b| b.0.cmp(&a.0).then(a.1.cmp(&b.1)));
+        owed.order_by(|a, b| b.0.cmp(&a.0).then(a.1.cmp(&b.1)));
         owed.truncate(most);
         let mut taken = Vec::with_capacity(owed.len());
         for (_, node) in owed {

@@ -2,9 +2,9 @@
 //! from other members that this node works with, because those are likely to know them. Below the view limit, exchanges
 //! would also supply them, but more slowly.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_sorted::SortedSet;
 use starling_types::gossip::GossipMessage;
 use starling_types::{NodeId, Time};
 use starling_units::Backoff;
@@ -35,14 +35,14 @@ impl Gossip {
             return;
         }
         let limit = self.config.view_limit;
-        let mut extra = BTreeSet::new();
+        let mut extra = SortedSet::new();
         for node in watched {
             if extra.len() >= limit / 4 * 3 {
                 break;
             }
             extra.insert(node);
         }
-        let mut others = BTreeSet::new();
+        let mut others = SortedSet::new();
         for node in known {
             if extra.len() + others.len() >= limit / 8 * 7 {
                 break;

@@ -2,11 +2,12 @@
 //! requested until it arrives. A part that exceeds a size limit is rejected, and its hash is remembered so that it is
 //! not requested again.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
+use starling_sorted::SortedMap;
+use starling_sorted::map::Entry;
 use starling_types::record::MAX_STATIC;
 use starling_types::{NodeId, NodeStatic, Signer, StaticHash, StaticPart, Time};
 
@@ -51,8 +52,8 @@ struct Named {
 /// The cache.
 #[derive(Debug, Default)]
 pub(crate) struct Statics {
-    named: BTreeMap<StaticHash, Named>,
-    missing: BTreeMap<StaticHash, Missing>,
+    named: SortedMap<StaticHash, Named>,
+    missing: SortedMap<StaticHash, Missing>,
     bad: VecDeque<StaticHash>,
 }
 

@@ -1,9 +1,9 @@
 //! An ordered index of all timers. The next deadline is cheap to read and an event costs O(log n), whereas scanning all
 //! members would cost O(n) per frame.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use starling_sorted::{SortedMap, SortedSet};
 use starling_types::{NodeId, Time};
 
 /// The kinds of timer.
@@ -47,8 +47,8 @@ pub(crate) enum Timer {
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
     now: Time,
-    at: BTreeMap<Timer, Time>,
-    queue: BTreeSet<(Time, Timer)>,
+    at: SortedMap<Timer, Time>,
+    queue: SortedSet<(Time, Timer)>,
 }
 
 impl Timers {

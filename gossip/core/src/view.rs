@@ -4,11 +4,11 @@
 //! joining nodes never learn of them.
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use slab::Slab;
+use starling_sorted::SortedSet;
 use starling_types::{Load, NodeId, NodeStatic, OpenRecord, Record, StaticHash, Time};
 
 /// The state of a member, as in SWIM.
@@ -184,7 +184,7 @@ pub(crate) struct View {
     heads: Vec<u64>,
     /// The live ones, the oldest record first.
     by_age: Vec<Dated>,
-    gone: BTreeSet<(Time, NodeId)>,
+    gone: SortedSet<(Time, NodeId)>,
     sum: u64,
 }
 

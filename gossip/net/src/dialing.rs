@@ -11,6 +11,7 @@ use futures::FutureExt;
 use libp2p::Multiaddr;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError};
+use starling_sorted::Order as _;
 use starling_types::NodeId;
 use tokio::time::Instant;
 
@@ -61,7 +62,7 @@ impl Dial {
     fn enqueue(&mut self, addrs: impl IntoIterator<Item = Multiaddr>) {
         self.queue.extend(addrs);
         let is_relayed = |addr: &Multiaddr| relay::relay_of(addr).is_some();
-        self.queue.make_contiguous().sort_by_key(is_relayed);
+        self.queue.make_contiguous().order_by_key(is_relayed);
         let used = self.failures.len() + self.in_progress();
         self.queue.truncate(MAX_ATTEMPTS.saturating_sub(used));
     }

@@ -12,6 +12,7 @@ use futures::{FutureExt, StreamExt};
 use libp2p::core::transport::ListenerId;
 use libp2p::swarm::{ConnectionId, Swarm, SwarmEvent};
 use libp2p::{Multiaddr, identify, mdns, ping, relay};
+use starling_sorted::Order as _;
 use starling_types::NodeId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -469,7 +470,7 @@ impl Driver {
     fn list_addrs(&mut self) {
         self.interfaces = Interfaces::read();
         self.listen_addrs
-            .sort_by_key(|addr| addr::socket(addr).map(|socket| socket.is_ipv6()));
+            .order_by_key(|addr| addr::socket(addr).map(|socket| socket.is_ipv6()));
         let is_advertised =
             |addr: &&Multiaddr| self.advertise_all || self.interfaces.is_reachable(addr);
         let addrs = self.listen_addrs.iter().filter(is_advertised);

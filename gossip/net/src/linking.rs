@@ -1,12 +1,12 @@
 //! The driver's handling of connections, link reports and inbound streams. `table.rs` decides which link is active, and
 //! this module carries out its decisions.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use libp2p::PeerId;
 use libp2p::core::ConnectedPoint;
 use libp2p::swarm::ConnectionId;
+use starling_sorted::SortedSet;
 use starling_types::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -126,7 +126,7 @@ impl Driver {
 
     /// Disconnects the peers that are no longer admitted.
     pub(crate) fn review_peers(&mut self) {
-        let mut nodes: BTreeSet<NodeId> = self.connections.values().copied().collect();
+        let mut nodes: SortedSet<NodeId> = self.connections.values().copied().collect();
         nodes.retain(|node| self.gate.link_key(*node).is_none());
         for node in nodes {
             self.cut_off(node);

@@ -1,11 +1,11 @@
 //! Counters. Every limit in this crate has one, so that no drop is silent. They are relaxed atomics, because readers
 //! need only totals.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::{Mutex, MutexGuard};
+use starling_sorted::SortedMap;
 use starling_types::NodeId;
 
 /// One counter.
@@ -66,7 +66,7 @@ pub(crate) struct Counters {
     pub(crate) commands_dropped: Counter,
     pub(crate) events_dropped: Counter,
     /// The number of open calls with each peer that has any, in both directions.
-    open_calls: Mutex<BTreeMap<NodeId, usize>>,
+    open_calls: Mutex<SortedMap<NodeId, usize>>,
 }
 
 /// Counts a call as open.
@@ -93,7 +93,7 @@ impl Drop for OpenCall {
 }
 
 impl Counters {
-    pub(crate) fn open_calls(&self) -> MutexGuard<'_, BTreeMap<NodeId, usize>> {
+    pub(crate) fn open_calls(&self) -> MutexGuard<'_, SortedMap<NodeId, usize>> {
         self.open_calls.lock()
     }
 

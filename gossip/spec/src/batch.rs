@@ -162,6 +162,7 @@ fn exclude(key: &str, settings: &[(bool, &str)]) -> Result<(), SpecError> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+
     use super::*;
 
     #[test]

@@ -1,10 +1,11 @@
 //! Task groups: the init steps and sidecars that run with a job's main program. A group is one task to the scheduler.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use starling_placement::Resources;
+use starling_sorted::SortedSet;
 
 use crate::container::Container;
 use crate::error::SpecError;
@@ -119,7 +120,7 @@ impl Group {
 
     /// Checks the steps as part of `job`.
     pub(crate) fn check(&self, job: &JobSpec) -> Result<(), SpecError> {
-        let mut names = BTreeSet::new();
+        let mut names = SortedSet::new();
         for step in &self.steps {
             let wrong = |problem: String, remedy| Err(SpecError::new(step.key(), problem, remedy));
             if job.vm.is_some() {

@@ -1,9 +1,10 @@
 //! The job specification, which is the same on every node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use starling_placement::{Capability, Constraint, Operator, Priority, Resources, items};
+use starling_sorted::{SortedMap, SortedSet};
 
 use crate::after::After;
 pub use crate::error::SpecError;
@@ -138,8 +139,8 @@ pub struct JobSpec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
     /// Copy policies by volume name. Volumes without an entry are not copied.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub volume_copies: BTreeMap<String, CopyPolicy>,
+    #[serde(skip_serializing_if = "SortedMap::is_empty")]
+    pub volume_copies: SortedMap<String, CopyPolicy>,
     /// The services that a process job connects to, as `JOB`, or `PROJECT/JOB` for another project.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
@@ -358,7 +359,7 @@ impl JobSpec {
     fn volume_names(&self, filter: fn(&Volume) -> bool) -> impl Iterator<Item = &str> {
         let mounts = self.containers().flat_map(|container| &container.volumes);
         let names = mounts.filter(move |it| filter(it)).map(|it| &*it.source);
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         let own = self.volumes.iter().map(String::as_str);
         names.filter(move |name| seen.insert(*name)).chain(own)
     }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use starling_sorted::{SortedMap, SortedSet};
 
 use crate::container::{Container, MAX_LISTED};
 use crate::error::SpecError;
@@ -57,7 +58,7 @@ options! {
     /// Actions before the stop signal. Their time counts towards the grace period.
     pre_stop: Vec<Hook>,
     /// The placeholders that the host replaces in variables, the command, the host name and subpaths.
-    placeholders: BTreeSet<Placeholder>,
+    placeholders: SortedSet<Placeholder>,
     /// A host name with placeholders.
     hostname: String,
     /// The domain that completes the host name.
@@ -67,7 +68,7 @@ options! {
     /// The targets of the volumes that start empty and writable by all users.
     claims: BTreeSet<String>,
     /// The storage of volumes with `scope=task` that are no directories of the node, by name.
-    storage: BTreeMap<String, Storage>,
+    storage: SortedMap<String, Storage>,
     /// Whether the directories with `scope=task` outlive a crash, so that the init steps need not run again.
     keeps_scratch: bool,
     /// Whether the containers of the task share `/dev/shm` and System V IPC.

@@ -1,10 +1,10 @@
 //! Pipelines: jobs that start after other jobs have succeeded, and receive their output files.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_types::ids::JobId;
 
 use crate::after::{After, Condition};
@@ -20,8 +20,8 @@ pub struct Pipeline {
     #[serde(rename = "i", skip_serializing_if = "Vec::is_empty")]
     pub inputs: Vec<Input>,
     /// The job that a name in [`JobSpec::after`] refers to. Any other name refers to the newest job.
-    #[serde(rename = "j", skip_serializing_if = "BTreeMap::is_empty")]
-    pub jobs: BTreeMap<String, JobId>,
+    #[serde(rename = "j", skip_serializing_if = "SortedMap::is_empty")]
+    pub jobs: SortedMap<String, JobId>,
 }
 
 impl Pipeline {
@@ -96,7 +96,7 @@ pub(crate) fn check(spec: &JobSpec) -> Result<(), SpecError> {
         let problem = "it names a job that is not in `after`";
         return Err(SpecError::new("after_jobs", problem, "omit this key"));
     }
-    let mut dests = BTreeSet::new();
+    let mut dests = SortedSet::new();
     for input in &spec.pipeline.inputs {
         input.to_string().parse::<Input>()?;
         if !spec.after.contains(&input.after()) {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use core::net::IpAddr;
 use serde::{Deserialize, Serialize};
+use starling_sorted::SortedMap;
 
 use crate::container::MAX_LISTED;
 use crate::error::SpecError;
@@ -30,8 +31,8 @@ pub struct RuntimeOptions {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub internal_networks: BTreeSet<String>,
     /// The options with which the container's networks are created, by network.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub network_options: BTreeMap<String, NetworkOptions>,
+    #[serde(skip_serializing_if = "SortedMap::is_empty")]
+    pub network_options: SortedMap<String, NetworkOptions>,
     /// The aliases with a port map or a long name, by network. They are stored here because an owner that runs 0.2.0
     /// or earlier rejects a job that has them in `networks`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -239,6 +240,7 @@ impl RuntimeOptions {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+
     use super::*;
 
     fn whole() -> RuntimeOptions {
@@ -249,7 +251,7 @@ mod tests {
             no_network: false,
             external_networks: BTreeSet::from(["proxy".to_owned()]),
             internal_networks: BTreeSet::from(["db".to_owned()]),
-            network_options: BTreeMap::from([("app".into(), NetworkOptions::default())]),
+            network_options: SortedMap::from([("app".into(), NetworkOptions::default())]),
             extended_aliases: BTreeMap::from([("app".into(), texts(&["web:80=8080"]))]),
             dns: texts(&["192.168.1.1", "fd00::1"]),
             dns_search: texts(&["lan", "."]),

@@ -1,10 +1,10 @@
 //! References to secrets. A job contains only their names and versions; its hosts request the values.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use starling_sorted::SortedSet;
 
 use crate::content::{CONTAINER_TASK_DIR, problem_of_path};
 use crate::error::SpecError;
@@ -217,7 +217,7 @@ pub(crate) fn check(spec: &JobSpec) -> Result<(), SpecError> {
         let problem = format!("too many secrets ({count}, maximum {MAX_SECRETS})");
         return wrong(problem, "combine some values in one file");
     }
-    let (is_container, mut places) = (spec.container.is_some(), BTreeSet::new());
+    let (is_container, mut places) = (spec.container.is_some(), SortedSet::new());
     for secret in &spec.secrets {
         let name = shown(&secret.name);
         if let Some(problem) = secret.problem() {

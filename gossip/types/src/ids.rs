@@ -45,9 +45,11 @@ impl Ord for NodeId {
     /// the speed of this comparison.
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        self.head()
-            .cmp(&other.head())
-            .then_with(|| self.0.cmp(&other.0))
+        match self.head().cmp(&other.head()) {
+            // Unlike the order of arrays, their equality needs no call of `memcmp`.
+            Ordering::Equal if self.0 != other.0 => self.0.cmp(&other.0),
+            order => order,
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 
 use starling_placement::ClassId;
 use starling_placement::learn::{MAX_PAIRS, Pair, PairCell, PlatformId};
+use starling_sorted::Order as _;
 
 use crate::observation::MAX_LOG;
 
@@ -108,7 +109,7 @@ pub(crate) fn unpack(bytes: &[u8]) -> Vec<PairCell> {
         .take(MAX_PAIRS)
         .map(cell)
         .collect();
-    cells.sort_by_key(|cell| cell.pair);
+    cells.order_by_key(|cell| cell.pair);
     cells.dedup_by_key(|cell| cell.pair);
     cells
 }

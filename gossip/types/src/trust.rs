@@ -9,6 +9,7 @@ use serde::de;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_bytes::ByteBuf;
 use sha2::{Digest as _, Sha256};
+use starling_sorted::SortedMap;
 
 use crate::codec::{decode_shared, encode};
 use crate::ids::{ArrayVisitor, BASE32, IdError, NodeId, thirty_two_bytes};
@@ -251,7 +252,7 @@ pub enum Action {
         node: NodeId,
     },
     /// Records the names of members that joined without a token.
-    Names(BTreeMap<NodeId, String>),
+    Names(SortedMap<NodeId, String>),
     /// Isolates a project from the others, permanently.
     Isolate {
         /// The project's name.

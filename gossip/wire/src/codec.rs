@@ -85,7 +85,7 @@ mod tests {
                 [("p", Newer { s: 7, later: "x" })].into_iter().collect(),
             )]
             .into_iter()
-            .collect::<std::collections::BTreeMap<_, std::collections::BTreeMap<_, _>>>(),
+            .collect::<starling_sorted::SortedMap<_, starling_sorted::SortedMap<_, _>>>(),
         );
         let frame = [vec![WIRE_VERSION], body].concat();
         let expected = Message::Gossip(GossipMessage::Ping {

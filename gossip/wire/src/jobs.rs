@@ -6,13 +6,13 @@
 
 mod ask;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use starling_placement::{ClassId, Constraint, NodeLoad, Resources};
+use starling_sorted::SortedMap;
 use starling_spec::after::After;
 use starling_spec::container::Port;
 use starling_spec::health::Health;
@@ -410,8 +410,8 @@ pub enum JobMessage {
         #[serde(rename = "i")]
         items: Vec<After>,
         /// The dependencies that only one job of their name can meet.
-        #[serde(rename = "n", default, skip_serializing_if = "BTreeMap::is_empty")]
-        pinned: BTreeMap<String, JobId>,
+        #[serde(rename = "n", default, skip_serializing_if = "SortedMap::is_empty")]
+        pinned: SortedMap<String, JobId>,
     },
     /// The response to [`JobMessage::Await`], covering the dependencies for which the sender is the acting owner.
     #[serde(rename = "q")]

@@ -429,7 +429,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<ExitCode, CliError> {
     else {
         return Ok(ExitCode::from(INTERRUPTED));
     };
-    let mut credentials = std::collections::BTreeMap::new();
+    let mut credentials = starling_sorted::SortedMap::new();
     for user in std::mem::take(&mut result.users) {
         match client.add_user(&user).await {
             Ok(added) => drop(credentials.insert(user.name, added.credential)),

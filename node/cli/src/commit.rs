@@ -12,6 +12,7 @@ use starling_api::{
 use starling_deploy::plan::Plan;
 use starling_deploy::{DEPENDENCY_TIMEOUT, Rollout};
 use starling_jobfile::desired_jobs::{DesiredJob, DesiredJobs};
+use starling_sorted::SortedMap;
 
 use crate::apply::{FileArgs, deployer};
 use crate::error::CliError;
@@ -120,7 +121,7 @@ pub async fn apply_commit(args: CommitArgs) -> Result<ExitCode, CliError> {
 }
 
 /// The variables of each Compose service that a job consists of.
-fn variables(job: &JobRequest) -> BTreeMap<&str, &BTreeMap<String, String>> {
+fn variables(job: &JobRequest) -> SortedMap<&str, &BTreeMap<String, String>> {
     let steps = job.steps().map(|step| (step.name.as_str(), &step.env));
     steps
         .chain([(job.name.as_deref().unwrap_or_default(), &job.env)])

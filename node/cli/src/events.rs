@@ -1,11 +1,11 @@
 //! `starling events`: the cluster's event log.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
 use starling_api::{Event, EventKind, EventQuery, codes};
+use starling_sorted::SortedMap;
 
 use crate::connect::Connect;
 use crate::error::CliError;
@@ -55,7 +55,7 @@ pub(crate) async fn events(args: EventsArgs) -> Result<ExitCode, CliError> {
     let mut events = client.events_since(&query, since).await?;
     let mut reconnect = Reconnect::default();
     // Sequence number and time of each node's last event. The sequence resets when a node restarts.
-    let mut last: BTreeMap<String, (u64, u64)> = BTreeMap::new();
+    let mut last: SortedMap<String, (u64, u64)> = SortedMap::new();
     loop {
         let error = match events.next().await {
             None => return Ok(ExitCode::SUCCESS),

@@ -79,7 +79,7 @@ pub(crate) async fn exec(args: ExecArgs) -> Result<ExitCode, CliError> {
         let piece = piece?;
         if let Some(session) = piece.session {
             let pass_on = forward_input(client.clone(), session, args.interactive, args.tty);
-            typing = Some(tokio::spawn(pass_on));
+            typing = Some(starling_spawn::spawn(pass_on));
         }
         if let Some(chunk) = piece.chunk {
             write(&chunk)?;

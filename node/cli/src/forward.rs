@@ -56,7 +56,7 @@ pub(crate) async fn forward(args: ForwardArgs) -> Result<ExitCode, CliError> {
     loop {
         let (stream, _) = listener.accept().await?;
         let (client, task) = (client.clone(), args.task.clone());
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             if let Err(error) = relay(&client, &task, remote, stream).await {
                 output::note(&format!("connection failed: {error}"));
             }

@@ -3,7 +3,6 @@
 mod in_order;
 mod project;
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use starling_api::{
     ApiError, Client, ClientError, JobLogQuery, JobSummary, LogEntry, LogOptions, LogStream,
     Streamed, TaskRead, codes,
 };
+use starling_sorted::SortedMap;
 
 use crate::connect::Connect;
 use crate::error::{CliError, describe};
@@ -236,7 +236,7 @@ struct Reading<'a> {
     single: bool,
     printer: Printer,
     /// Tasks whose output has not ended.
-    tasks: BTreeMap<u32, Read>,
+    tasks: SortedMap<u32, Read>,
     outcome: Outcome,
 }
 

@@ -6,6 +6,7 @@ use clap::Args;
 use starling_api::Client;
 use starling_api::fleet::{Freshness, ImageCheck, ImageQuery, PullImages};
 use starling_jobfile::desired_jobs::DesiredJob;
+use starling_sorted::Order as _;
 
 use crate::connect::Connect;
 use crate::error::CliError;
@@ -52,7 +53,7 @@ pub(crate) async fn outdated(args: OutdatedArgs) -> Result<ExitCode, CliError> {
         project: args.project,
     };
     let mut checks = args.connect.client()?.check_images(&query).await?;
-    checks.items.sort_by_key(job_name);
+    checks.items.order_by_key(job_name);
     checks.items.iter().for_each(warn);
     let (count, has_failed) = (
         checks.items.len(),

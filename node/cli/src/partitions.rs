@@ -1,10 +1,10 @@
 //! `starling partitions`: what each side of a partition did.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Args;
 use starling_api::{JobSummary, NodeRef, PartitionView, ReconcilePolicy, SideView, Silence};
+use starling_sorted::SortedMap;
 
 use crate::connect::Connect;
 use crate::error::CliError;
@@ -60,7 +60,7 @@ pub(crate) async fn partitions(args: PartitionsArgs) -> Result<ExitCode, CliErro
 /// Replaces the IDs of jobs and tasks by their names. Jobs that have expired keep their IDs.
 fn use_names(partitions: &mut [PartitionView], jobs: &[JobSummary]) {
     let named = jobs.iter().filter(|job| !job.name.is_empty());
-    let named: BTreeMap<&str, &JobSummary> = named.map(|job| (job.id.as_str(), job)).collect();
+    let named: SortedMap<&str, &JobSummary> = named.map(|job| (job.id.as_str(), job)).collect();
     for side in partitions.iter_mut().flat_map(|it| &mut it.sides) {
         let duplicates = side.duplicates.iter_mut().map(|two| &mut two.task);
         for id in side

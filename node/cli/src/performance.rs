@@ -1,12 +1,11 @@
 //! Formats performance targets, usage and sizing decisions.
 
-use std::collections::BTreeSet;
-
 use starling_api::{
     EstimateView, JobDetail, JobRequest, JobSummary, NeedView, PerformanceView, SizeView,
     StallView, TargetKind, TargetState, TargetView, TaskState, TaskUsageView,
 };
 pub(crate) use starling_deploy::sizing::{settings, sizing};
+use starling_sorted::SortedSet;
 
 use crate::output::{self, Page, Style, Tone};
 use crate::table::Rows;
@@ -180,7 +179,7 @@ pub(crate) fn noise_facts(page: &mut Page, view: &PerformanceView) {
     };
     page.fact("slowed by", &list(&view.slowed_by))
         .fact("slows", &list(&view.slows));
-    let nodes: BTreeSet<_> = view
+    let nodes: SortedSet<_> = view
         .tasks
         .iter()
         .filter(|it| it.yields)

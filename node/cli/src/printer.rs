@@ -1,9 +1,9 @@
 //! Prints task output: unchanged, prefixed with the task index or the time, or as JSON.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
 use starling_api::{LogChunk, LogEntry, LogStream};
+use starling_sorted::{SortedMap, SortedSet};
 
 use crate::{output, units};
 
@@ -18,11 +18,11 @@ pub(crate) struct Printer {
     /// The job's ID and the text before the index, if several jobs share the output.
     job: Option<(String, String)>,
     /// Lines that have not ended yet.
-    rest: BTreeMap<(u32, bool), Vec<u8>>,
+    rest: SortedMap<(u32, bool), Vec<u8>>,
     /// Whether standard output and standard error of a single task are in the middle of a line.
     within: [bool; 2],
     /// With timestamps, the streams whose current line already has one.
-    stamped: Option<BTreeSet<(u32, bool)>>,
+    stamped: Option<SortedSet<(u32, bool)>>,
 }
 
 impl Printer {
@@ -32,7 +32,7 @@ impl Printer {
             json,
             width: many.then_some(width),
             job: None,
-            rest: BTreeMap::new(),
+            rest: SortedMap::new(),
             within: [false; 2],
             stamped: None,
         }
@@ -40,7 +40,7 @@ impl Printer {
 
     /// Starts each line with the time at which its first byte was written.
     pub(crate) fn with_timestamps(mut self, timestamps: bool) -> Self {
-        self.stamped = timestamps.then(BTreeSet::new);
+        self.stamped = timestamps.then(SortedSet::new);
         self
     }
 

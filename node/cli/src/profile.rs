@@ -10,6 +10,7 @@ use serde::Serialize;
 use starling_api::text::report;
 use starling_api::{Client, JobDetail, JobRequest, NodeView, Target, TaskState};
 use starling_probe::{Calibration, Hardware, Kind, Rates};
+use starling_sorted::Order as _;
 use tokio::time::{Instant, sleep};
 
 use crate::connect::Connect;
@@ -454,7 +455,7 @@ fn summarize(found: &[(Setting, Vec<Timing>)]) -> Result<Vec<Profiled>, CliError
     let mut all: Vec<Profiled> = Vec::new();
     for (setting, took) in found {
         let mut seconds: Vec<f64> = took.iter().map(|took| took.seconds).collect();
-        seconds.sort_by(f64::total_cmp);
+        seconds.order_by(f64::total_cmp);
         let Some(median) = seconds.get(seconds.len() / 2).copied() else {
             continue;
         };

@@ -9,6 +9,7 @@ use starling_api::{
     HealthLevel, JobCondition, JobState, JobSummary, NodeRef, TargetState, TaskState, TaskView,
     UpdateState,
 };
+use starling_sorted::Order as _;
 
 use crate::connect::Connect;
 use crate::error::CliError;
@@ -126,7 +127,7 @@ impl PsArgs {
 pub(crate) fn arrange(jobs: &mut Vec<JobSummary>, all: bool) -> usize {
     let before = jobs.len();
     jobs.retain(|job| all || !job.state.is_over() || job.health().state != JobCondition::Replaced);
-    jobs.sort_by_cached_key(|job| match job.state.is_over() {
+    jobs.order_by_cached_key(|job| match job.state.is_over() {
         // The sort is stable, so jobs without a name remain newest first.
         false => (
             false,

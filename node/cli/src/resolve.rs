@@ -1,11 +1,10 @@
 //! Resolves job and task arguments.
 
-use std::collections::BTreeSet;
-
 use starling_api::{
     ApiError, Client, ClientError, JobCondition, JobDetail, JobSummary, TaskView, ambiguous,
     clipped, codes,
 };
+use starling_sorted::{Order as _, SortedSet};
 
 use crate::error::CliError;
 
@@ -55,7 +54,7 @@ pub(crate) async fn per_node(
     if jobs.is_empty() {
         return Err(error.into());
     }
-    let projects: BTreeSet<&str> = jobs.iter().map(|job| job.project.as_str()).collect();
+    let projects: SortedSet<&str> = jobs.iter().map(|job| job.project.as_str()).collect();
     if projects.len() > 1 {
         let text = format!("several projects have jobs named `{}@NODE`", clipped(name));
         let found = projects.iter().map(|project| format!("{project}/{name}"));
@@ -94,7 +93,7 @@ pub(crate) fn current(mut jobs: Vec<JobSummary>) -> Vec<JobSummary> {
             job.name.is_empty().then(|| job.id.clone()),
         )
     };
-    jobs.sort_by_cached_key(|job| {
+    jobs.order_by_cached_key(|job| {
         let is_replaced = job.health().state == JobCondition::Replaced;
         (name(job), job.state.is_over(), is_replaced)
     });

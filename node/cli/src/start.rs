@@ -1,12 +1,12 @@
 //! `starling start`.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Args;
 use starling_api::{
     Client, JobState, JobSummary, RestartPolicy, TargetState, UpdateState, clipped,
 };
+use starling_sorted::{Order as _, SortedMap};
 
 use crate::connect::Connect;
 use crate::error::CliError;
@@ -66,7 +66,7 @@ pub(crate) async fn start(args: StartArgs) -> Result<ExitCode, CliError> {
 async fn stopped_jobs(client: &Client, project: &str) -> Result<Vec<(String, String)>, CliError> {
     let all = client.jobs().await?;
     silent(&all.silent);
-    let mut current: BTreeMap<&str, &JobSummary> = BTreeMap::new();
+    let mut current: SortedMap<&str, &JobSummary> = SortedMap::new();
     // Jobs are listed newest first.
     for job in all.items.iter().rev() {
         let is_rolled_back = job
@@ -86,7 +86,7 @@ async fn stopped_jobs(client: &Client, project: &str) -> Result<Vec<(String, Str
         }
     }
     let mut current: Vec<_> = current.into_iter().collect();
-    current.sort_by_key(|(_, job)| job.submitted_at_ms);
+    current.order_by_key(|(_, job)| job.submitted_at_ms);
     let mut stopped = Vec::new();
     for (name, job) in current {
         let is_asleep = job.target.iter().any(|it| it.state == TargetState::Asleep);

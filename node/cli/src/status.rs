@@ -1,10 +1,10 @@
 //! `starling status`: the cluster on one screen.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Args;
 use starling_api::{Client, ClusterStatus, JobCondition, JobSummary, Problem};
+use starling_sorted::{Order as _, SortedMap};
 
 use crate::connect::Connect;
 use crate::error::CliError;
@@ -106,14 +106,14 @@ pub(crate) fn page(status: &ClusterStatus, jobs: &[JobSummary], style: Style) ->
         }
         page.block(&finish(rows, total, "status --json", style));
     }
-    let mut projects: BTreeMap<&str, Vec<&JobSummary>> = BTreeMap::new();
+    let mut projects: SortedMap<&str, Vec<&JobSummary>> = SortedMap::new();
     for job in current.filter(|job| !job.state.is_over() && !job.project.is_empty()) {
         projects.entry(&job.project).or_default().push(job);
     }
     if !projects.is_empty() {
         let mut projects = Vec::from_iter(projects);
         let worst = |jobs: &[&JobSummary]| jobs.iter().map(|job| job.health().level).max();
-        projects.sort_by_cached_key(|(_, jobs)| std::cmp::Reverse(worst(jobs)));
+        projects.order_by_cached_key(|(_, jobs)| std::cmp::Reverse(worst(jobs)));
         let mut rows = Rows::new(&["PROJECT", "~JOBS"]);
         for (project, jobs) in projects.iter().take(MAX_ROWS) {
             let cells = [(*project).to_owned(), tally(jobs.iter().copied())];
@@ -135,7 +135,7 @@ fn finish(mut rows: Rows, total: usize, command: &str, style: Style) -> String {
 
 /// The number of jobs in each condition, the worst first.
 fn tally<'a>(jobs: impl Iterator<Item = &'a JobSummary>) -> String {
-    let mut counts: BTreeMap<JobCondition, usize> = BTreeMap::new();
+    let mut counts: SortedMap<JobCondition, usize> = SortedMap::new();
     for job in jobs {
         *counts.entry(job.health().state).or_default() += 1;
     }

@@ -98,8 +98,8 @@ async fn watch(
         }
     });
     let (open, opened) = tokio::sync::watch::channel(None);
-    let poller = tokio::spawn(poll(client.clone(), sender.clone(), opened));
-    let listener = tokio::spawn(stream_events(client.clone(), sender.clone()));
+    let poller = starling_spawn::spawn(poll(client.clone(), sender.clone(), opened));
+    let listener = starling_spawn::spawn(stream_events(client.clone(), sender.clone()));
     let mut terminate = signal(SignalKind::terminate())?;
     let mut output: Option<Streamed<LogChunk>> = None;
     loop {
@@ -146,7 +146,7 @@ async fn watch(
             Some(Act::Open(job)) => drop(open.send_replace(Some(job))),
             Some(order) => {
                 let (client, sender) = (client.clone(), sender.clone());
-                tokio::spawn(async move {
+                starling_spawn::spawn(async move {
                     let result = execute(&client, order).await;
                     let _ = sender.send(Update::Done(result)).await;
                 });

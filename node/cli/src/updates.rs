@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use starling_api::quantity::AUTO;
 use starling_api::{Changed, Client, JobState, JobSummary, TaskState, TaskView, codes};
+use starling_sorted::Order as _;
 use starling_spec::update::DEFAULT_STEP_TIMEOUT_MS;
 
 use crate::connect::Connect;
@@ -164,7 +165,7 @@ async fn restart_project(
     flags: UpdateFlags,
 ) -> Result<ExitCode, CliError> {
     jobs.retain(|job| job.state == JobState::Active && job.health().service && job.count > 0);
-    jobs.sort_by_key(|job| job.submitted_at_ms);
+    jobs.order_by_key(|job| job.submitted_at_ms);
     if jobs.is_empty() {
         let text =
             "the project has no running service; `starling start -p PROJECT` starts stopped ones";

@@ -1,6 +1,5 @@
 //! `starling upgrade`.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -9,6 +8,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use starling_api::Client;
 use starling_api::fleet::{NodeUpgrade, PackageName, UpgradeRequest, UpgradeView};
+use starling_sorted::SortedMap;
 
 use crate::connect::Connect;
 use crate::error::CliError;
@@ -118,7 +118,7 @@ fn failure(view: &UpgradeView) -> Option<String> {
 
 /// Reports each change until the reachable nodes have finished. The daemon restarts meanwhile.
 async fn watch(client: &Client, mut view: UpgradeView) -> Result<UpgradeView, CliError> {
-    let (mut reported, mut reconnect) = (BTreeMap::new(), Reconnect::default());
+    let (mut reported, mut reconnect) = (SortedMap::new(), Reconnect::default());
     let (members, mut last_open) = (view.nodes.len(), Instant::now());
     loop {
         for node in view.nodes.iter().filter(|it| it.state != "waiting") {

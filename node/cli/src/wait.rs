@@ -12,6 +12,7 @@ use starling_api::{
     Client, EventKind, EventQuery, JobDetail, JobRequest, JobSummary, RestartPolicy, Submitted,
     TaskState,
 };
+use starling_sorted::Order as _;
 use starling_units::Backoff;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
@@ -399,7 +400,7 @@ async fn report_tasks(client: &Client, detail: &JobDetail) {
     let tasks = detail.tasks.iter().filter(|task| bad(task.state));
     let (unplaced, mut failed): (Vec<_>, Vec<_>) =
         tasks.partition(|task| task.state == TaskState::Stopped && task.node.is_none());
-    failed.sort_by_key(|task| task.state != TaskState::Failed);
+    failed.order_by_key(|task| task.state != TaskState::Failed);
     let items = match failed.is_empty() {
         true => None,
         false => crate::run::batch::items(client, &detail.spec).await,

@@ -3,7 +3,6 @@
 mod incident;
 mod render;
 
-use std::collections::BTreeSet;
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -18,6 +17,7 @@ use starling_deploy::plan::{Plan, UpdateStrategy};
 use starling_deploy::simulator::{self, SimulatorError};
 use starling_jobfile::desired_jobs::DesiredJob;
 use starling_request::{amount, scheduling_request, spec_from_request};
+use starling_sorted::{Order as _, SortedSet};
 
 use crate::apply::{FileArgs, deployer};
 use crate::connect::Connect;
@@ -152,7 +152,7 @@ async fn history(
         kinds: incident::KINDS.to_vec(),
         ..EventQuery::default()
     };
-    let jobs: BTreeSet<&String> = snapshot.jobs.iter().map(|job| &job.id).collect();
+    let jobs: SortedSet<&String> = snapshot.jobs.iter().map(|job| &job.id).collect();
     let (mut stream, mut events) = (client.events_since(&query, since_ms).await?, Vec::new());
     while let Some(event) = stream.next().await.transpose()? {
         if events.len() == MAX_EVENTS {
@@ -163,7 +163,7 @@ async fn history(
             events.push(event);
         }
     }
-    events.sort_by_key(|event| event.at_ms);
+    events.order_by_key(|event| event.at_ms);
     Ok(incident::History {
         since_ms,
         partitions: client.partitions().await?.items,
@@ -255,7 +255,7 @@ fn read(path: &Path) -> Result<Snapshot, CliError> {
         return Err(unreadable(&"it is larger than 256MiB"));
     }
     if text.trim_start().starts_with('{') {
-        return serde_json::from_str(&text).map_err(|error| unreadable(&error));
+        return serde_json::from_slice(text.as_bytes()).map_err(|error| unreadable(&error));
     }
     toml::from_str(&text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start));

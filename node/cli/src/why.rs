@@ -1,7 +1,6 @@
 //! `starling why`: explains a task's placement or a job's size.
 
 use std::borrow::Borrow;
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
@@ -12,6 +11,7 @@ use starling_api::{
     PredictedView, ScorePart, SlowdownView, StallView, TaskState, VerdictView, WhyView,
 };
 use starling_deploy::fits;
+use starling_sorted::SortedMap;
 
 use crate::connect::Connect;
 use crate::error::CliError;
@@ -166,7 +166,7 @@ fn items(allocations: &[AllocationsView]) -> String {
 
 /// Lists the jobs that have holds, each with its nodes.
 fn holds(allocations: &[AllocationsView]) -> String {
-    let mut jobs: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    let mut jobs: SortedMap<String, Vec<&str>> = SortedMap::new();
     for there in allocations {
         for hold in &there.holds {
             let gang = if hold.gang { " gang" } else { "" };

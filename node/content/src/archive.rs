@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
+use starling_sorted::Order as _;
 use tar::{Archive, Entry};
 
 use crate::ContentError;
@@ -62,7 +63,7 @@ pub fn unpack(from: impl Read, into: &Path, owners: bool) -> Result<(), ContentE
             }
         }
         // Innermost first and after their files, because a directory may be read-only.
-        directories.sort_by(|a, b| b.path_bytes().cmp(&a.path_bytes()));
+        directories.order_by(|a, b| b.path_bytes().cmp(&a.path_bytes()));
         directories
             .iter_mut()
             .try_for_each(|entry| unpack_entry(entry, into))

@@ -1,11 +1,11 @@
 //! Finds the files that a glob pattern names, as a shell does.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use starling_sorted::SortedMap;
 use starling_spec::job::MAX_COUNT;
 
 use crate::glob::alternatives;
@@ -26,7 +26,7 @@ pub(crate) fn expand(beside: &Path, glob: &str) -> Result<(PathBuf, Vec<Entry>),
             root.push(parts.remove(0));
         }
     }
-    let mut files = BTreeMap::new();
+    let mut files = SortedMap::new();
     for alternative in alternatives(&parts.join("/")) {
         let parts = components(&alternative);
         if parts.contains(&"..") {
@@ -40,7 +40,7 @@ pub(crate) fn expand(beside: &Path, glob: &str) -> Result<(PathBuf, Vec<Entry>),
         return Err(ContentError::Items(problem.to_owned()));
     }
     // Paths are ordered by component, so each directory precedes its entries.
-    let mut all = BTreeMap::new();
+    let mut all = SortedMap::new();
     for (path, node) in files {
         let parents = path.ancestors().skip(1);
         for parent in parents.filter(|parent| !parent.as_os_str().is_empty()) {
@@ -72,7 +72,7 @@ fn components(glob: &str) -> Vec<&str> {
 fn add_matching(
     root: &Path,
     parts: &[&str],
-    files: &mut BTreeMap<PathBuf, Node>,
+    files: &mut SortedMap<PathBuf, Node>,
 ) -> Result<(), ContentError> {
     let is_absent = |kind| matches!(kind, ErrorKind::NotFound | ErrorKind::NotADirectory);
     let mut open = vec![(PathBuf::new(), parts)];

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use starling_sorted::SortedSet;
+
 /// Maximum number of alternatives of a pattern. With more, its braces match only themselves.
 const MAX_ALTERNATIVES: usize = 256;
 
@@ -30,7 +32,7 @@ impl Component {
         let mut chars: Vec<char> = text.chars().collect();
         chars.dedup_by(|one, other| (*one, *other) == ('*', '*'));
         let text = String::from_iter(chars);
-        let readings = BTreeSet::from([text.replace('[', "[[]"), text.replace("[^", "[!")]);
+        let readings = SortedSet::from([text.replace('[', "[[]"), text.replace("[^", "[!")]);
         Self::Name(
             readings
                 .iter()

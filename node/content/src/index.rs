@@ -1,9 +1,10 @@
 //! The in-memory index of a store's files.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use starling_sorted::{SortedMap, SortedSet};
 use starling_types::Digest;
 
 use crate::list::{Chunk, List};
@@ -36,14 +37,14 @@ struct ChunkEntry {
 /// The contents and chunks of a store.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    lists: BTreeMap<Digest, ListEntry>,
+    lists: SortedMap<Digest, ListEntry>,
     pieces: HashMap<Digest, ChunkEntry>,
     /// Total size of the stored chunks, in bytes.
     pub(crate) bytes: u64,
     /// Contents that jobs need.
-    pinned: BTreeSet<Digest>,
+    pinned: SortedSet<Digest>,
     /// Contents that are evicted last.
-    pub(crate) retained: BTreeSet<Digest>,
+    pub(crate) retained: SortedSet<Digest>,
 }
 
 /// Whether `used` is at least `least` before `now`. A time that far in the future also counts, because it means that
@@ -110,7 +111,7 @@ impl Index {
         let Some(entry) = self.lists.get(&name).filter(|entry| entry.missing > 0) else {
             return Vec::new();
         };
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         let lacks = |chunk: &&Chunk| self.pieces.get(&chunk.hash).is_none_or(|p| !p.is_stored);
         let chunks = entry.list.chunks.iter().filter(lacks);
         chunks
@@ -178,7 +179,7 @@ impl Index {
         self.lists.get(&name).is_some_and(|entry| entry.holds > 0)
     }
 
-    pub(crate) fn pin(&mut self, pinned: BTreeSet<Digest>) {
+    pub(crate) fn pin(&mut self, pinned: SortedSet<Digest>) {
         self.pinned = pinned;
     }
 

@@ -1,8 +1,7 @@
 //! The directory listing, which is the first part of a directory's content.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
+use starling_sorted::SortedMap;
 use starling_spec::content::{MAX_PATH, problem_of_path};
 use starling_types::codec;
 
@@ -68,7 +67,7 @@ pub(crate) fn check_at_most(entries: &[Entry], most: usize) -> Result<(), Conten
         let problem = format!("too many files, directories and links (maximum {most})");
         return refuse(".", &problem);
     }
-    let mut known = BTreeMap::new();
+    let mut known = SortedMap::new();
     for Entry { path, node } in entries {
         if let Some(problem) = problem_of_path(path) {
             return refuse(path, problem);

@@ -6,7 +6,6 @@
 //!   layers/tasks/NAME/     `upper`, `work` and a link `lower` for the task directory NAME
 //! ```
 
-use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
@@ -15,6 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use starling_sorted::SortedSet;
 
 use crate::index::is_idle;
 use crate::whole::REMOVAL_DELAY;
@@ -124,7 +124,7 @@ impl Store {
                 .flatten()
         };
         let lowers = entries(TASKS).filter_map(|task| fs::read_link(task.path().join(LOWER)).ok());
-        let used: BTreeSet<_> = lowers
+        let used: SortedSet<_> = lowers
             .filter_map(|lower| Some(lower.file_name()?.to_owned()))
             .collect();
         for layer in entries(SHARED).filter(|layer| !used.contains(&layer.file_name())) {

@@ -1,12 +1,12 @@
 //! Packs files and directories as content. The data is read once to compute the hashes, and again for the chunks that
 //! the receiver lacks.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::content::DEFAULT_MODE;
 use starling_types::Digest;
 
@@ -68,7 +68,7 @@ pub fn pack_bytes(bytes: Vec<u8>) -> Packed {
 
 /// Packs a directory that has these files, each with its relative path, permissions and data.
 pub fn pack_files(files: &[(String, u32, Vec<u8>)]) -> Result<Packed, ContentError> {
-    let mut all = BTreeMap::new();
+    let mut all = SortedMap::new();
     for (path, mode, bytes) in files {
         let parts: Vec<&str> = path.split('/').collect();
         for end in 1..parts.len() {
@@ -281,7 +281,7 @@ impl Packed {
     /// Writes the list and all missing chunks to a store.
     pub fn keep_in(&self, store: &Store) -> Result<(), ContentError> {
         let missing = store.begin(self.name(), &self.list.to_bytes())?;
-        let missing: BTreeSet<Digest> = missing.iter().map(|chunk| chunk.hash).collect();
+        let missing: SortedSet<Digest> = missing.iter().map(|chunk| chunk.hash).collect();
         for (at, chunk) in self.list.chunks.iter().enumerate() {
             if missing.contains(&chunk.hash) {
                 store.put(chunk.hash, &self.chunk(at)?)?;

@@ -1,6 +1,5 @@
 //! Records of the output files that a node retains: those of its own tasks, and copies for other nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
@@ -8,6 +7,7 @@ use std::{fs, io};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use starling_replace::{Durability, replace};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::Epoch;
 use starling_types::{Digest, JobId, TaskId, Time, codec};
 
@@ -59,14 +59,14 @@ pub struct ResultStore {
 
 #[derive(Debug, Default)]
 struct Records {
-    by_task: BTreeMap<TaskId, Results>,
+    by_task: SortedMap<TaskId, Results>,
     own: Ages,
     copies: Ages,
 }
 
 #[derive(Debug, Default)]
 struct Ages {
-    oldest_first: BTreeSet<(Time, TaskId)>,
+    oldest_first: SortedSet<(Time, TaskId)>,
     bytes: u64,
 }
 

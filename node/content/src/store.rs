@@ -1,6 +1,5 @@
 //! Content on disk: lists and chunks, each in a file named by its hash.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -10,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use parking_lot::{Mutex, MutexGuard};
+use starling_sorted::SortedSet;
 use starling_types::Digest;
 
 use crate::ContentError;
@@ -443,12 +443,12 @@ impl Store {
     }
 
     /// Replaces the set of contents that jobs need. Pinned contents are not evicted.
-    pub fn pin(&self, names: BTreeSet<Digest>) {
+    pub fn pin(&self, names: SortedSet<Digest>) {
         self.shared.index().pin(names);
     }
 
     /// Replaces the set of contents that are evicted only after all others.
-    pub fn retain(&self, names: BTreeSet<Digest>) {
+    pub fn retain(&self, names: SortedSet<Digest>) {
         self.shared.index().retained = names;
     }
 

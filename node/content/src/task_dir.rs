@@ -1,11 +1,11 @@
 //! Creates the staging directory of a task and places its input files.
 
-use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use starling_sorted::SortedMap;
 use starling_spec::JobFile;
 use starling_types::codec;
 
@@ -35,7 +35,7 @@ pub struct Layout {
     /// The owner of the task's directory.
     pub owner: Option<Owner>,
     /// The owners of files that are mounted into containers, by step.
-    pub inside: BTreeMap<String, Owner>,
+    pub inside: SortedMap<String, Owner>,
     /// Whether the task is a container.
     pub for_container: bool,
 }

@@ -1,10 +1,10 @@
 //! The files of a directory content, each with its own chunks. Files can therefore be compared, merged and downloaded
 //! one by one.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use starling_sorted::SortedMap;
 use starling_types::Digest;
 
 use crate::extents::Extents;
@@ -122,7 +122,7 @@ pub struct Collision {
 #[derive(Debug, Default)]
 pub struct Merge {
     /// Each file with the index of its task.
-    files: BTreeMap<String, (TreeFile, u32)>,
+    files: SortedMap<String, (TreeFile, u32)>,
 }
 
 impl Merge {
@@ -162,7 +162,7 @@ impl Merge {
 }
 
 /// The entries of a directory by path, each with its chunks. Parent directories may be omitted.
-pub(crate) type Members = BTreeMap<String, (Node, Vec<Chunk>)>;
+pub(crate) type Members = SortedMap<String, (Node, Vec<Chunk>)>;
 
 /// Stores the list and the listing of a directory. The name equals that of [`pack`](crate::pack()) for the same files.
 pub(crate) fn assemble(mut members: Members, store: &Store) -> Result<(Digest, u64), ContentError> {

@@ -1,7 +1,6 @@
 //! Snapshots of changing directories, and archives from users.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, symlink};
@@ -14,6 +13,7 @@ use rustix::fs::{XattrFlags, getxattr, setxattr};
 use starling_content::{
     ContentError, Hold, Holes, Pass, Snapshot, Store, archive, comment_header, normalize, unpack,
 };
+use starling_sorted::SortedMap;
 use tar::{Builder, EntryType, Header};
 use tempfile::TempDir;
 
@@ -89,8 +89,8 @@ impl Bench {
 }
 
 /// The hash of each file and link, by path.
-fn tree(root: &Path) -> BTreeMap<PathBuf, String> {
-    let (mut all, mut open) = (BTreeMap::new(), vec![root.to_owned()]);
+fn tree(root: &Path) -> SortedMap<PathBuf, String> {
+    let (mut all, mut open) = (SortedMap::new(), vec![root.to_owned()]);
     while let Some(path) = open.pop() {
         let text = if path.is_symlink() {
             fs::read_link(&path).unwrap().display().to_string()

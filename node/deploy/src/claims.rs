@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_api::JobRequest;
 use starling_jobfile::desired_jobs::DesiredJobs;
+use starling_sorted::{SortedMap, SortedSet};
 
 use crate::{DeployError, Deployer};
 
 /// The projects whose jobs mount each volume.
-type Users = BTreeMap<String, BTreeSet<String>>;
+type Users = SortedMap<String, BTreeSet<String>>;
 
 impl Deployer<'_> {
     /// Replaces the volume of each claim by its unscoped predecessor, if only that exists and belongs to the project. In
@@ -23,7 +24,7 @@ impl Deployer<'_> {
         }
         let volumes = self.client.volumes().await?;
         self.silent(&volumes.silent);
-        let names: BTreeSet<&String> = volumes.items.iter().map(|volume| &volume.name).collect();
+        let names: SortedSet<&String> = volumes.items.iter().map(|volume| &volume.name).collect();
         let exists = |name: &String| names.contains(name);
         let mut claims = desired.claims.clone();
         claims.retain(|scoped, bare| !exists(scoped) && exists(bare));

@@ -1,6 +1,5 @@
 //! Declares the services and schedules of projects, and reports how the cluster carries that out.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -10,6 +9,7 @@ use starling_api::{
     PlanAction as Action,
 };
 use starling_request::spec_from_request;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::Condition;
 use tokio::time::{Instant, sleep};
 
@@ -26,7 +26,7 @@ const NOTICE_DELAY: Duration = Duration::from_secs(3);
 const MAX_SOURCE: usize = 4 << 20;
 
 /// The last known state of the projects that accept declarations.
-pub(crate) type Projects = BTreeMap<String, DeclaredProject>;
+pub(crate) type Projects = SortedMap<String, DeclaredProject>;
 
 pub(crate) fn is_declarable(job: &JobRequest) -> bool {
     // A running service can have a count with which it could not be submitted.
@@ -63,7 +63,7 @@ pub(crate) fn take_position(error: &mut ClientError) -> Option<usize> {
 /// Takes over a newer state, and marks the services that another command has redefined.
 fn refresh(state: &mut DeclaredProject, newer: DeclaredProject) {
     let before = std::mem::replace(state, newer).services;
-    let before: BTreeMap<_, _> = before.iter().map(|it| (&it.name, it)).collect();
+    let before: SortedMap<_, _> = before.iter().map(|it| (&it.name, it)).collect();
     for service in &mut state.services {
         if before.get(&service.name).is_some_and(|it| {
             it.state == DeclaredState::Superseded || it.definition != service.definition
@@ -89,7 +89,7 @@ impl Rollout<'_> {
                         && step.job.is_some()
                         && is_declarable(step.before.as_deref().unwrap_or(&one.job))
                 });
-            let running: BTreeSet<_> = jobs.map(|it| &it.1.name).collect();
+            let running: SortedSet<_> = jobs.map(|it| &it.1.name).collect();
             loop {
                 let state = self.deployer.client.declared(project).await?;
                 if !state.declares {
@@ -122,7 +122,7 @@ impl Rollout<'_> {
         project: &String,
         own: &[usize],
         is_last: bool,
-        applied: &BTreeMap<usize, Applied>,
+        applied: &SortedMap<usize, Applied>,
     ) -> Declaration {
         let all = &self.file.wanted.jobs;
         let is_own = |job: &JobRequest| job.project.as_ref() == Some(project);
@@ -176,7 +176,7 @@ impl Rollout<'_> {
         &self,
         plan: &Plan,
         (positions, is_last): (&[usize], bool),
-        applied: &BTreeMap<usize, Applied>,
+        applied: &SortedMap<usize, Applied>,
         projects: &mut Projects,
     ) -> Result<(), (Option<usize>, ClientError)> {
         let all = &self.file.wanted.jobs;

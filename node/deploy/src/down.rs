@@ -1,6 +1,5 @@
 //! Stops all jobs of a project, each before the jobs that it depends on.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -9,6 +8,7 @@ use starling_api::text::plain;
 use starling_api::{
     ApiError, Applied, ClientError, JobDetail, JobState, JobSummary, PlanAction, codes,
 };
+use starling_sorted::SortedSet;
 use starling_spec::After;
 use tokio::time::{Instant, sleep};
 
@@ -36,7 +36,7 @@ impl Deployer<'_> {
             if project.is_empty() {
                 return Err(DeployError::Usage("the project name is empty".to_owned()));
             }
-            let (mut seen, mut stopped, mut failures) = (BTreeSet::new(), Vec::new(), Vec::new());
+            let (mut seen, mut stopped, mut failures) = (SortedSet::new(), Vec::new(), Vec::new());
             let mut is_declared = false;
             for round in 0..MAX_ROUNDS {
                 let listed = self.client.jobs().await?;
@@ -191,7 +191,7 @@ fn depends_on(job: &JobDetail, other: &JobSummary) -> bool {
 fn take_unneeded(jobs: &mut Vec<JobDetail>) -> Vec<JobDetail> {
     let is_needed = |other: &JobDetail| jobs.iter().any(|job| depends_on(job, &other.summary));
     let unneeded = jobs.iter().filter(|job| !is_needed(job));
-    let ids: BTreeSet<_> = unneeded
+    let ids: SortedSet<_> = unneeded
         .take(CONCURRENT_STOPS)
         .map(|job| job.summary.id.clone())
         .collect();

@@ -119,7 +119,7 @@ async fn packed(
                     "`{shown}` has no file name; use PATH:DEST, or PATH:. for its contents"
                 ));
             }
-            let packed = tokio::task::spawn_blocking(move || pack(&path)).await;
+            let packed = starling_spawn::spawn_blocking(move || pack(&path)).await;
             let packed = packed.map_err(|error| DeployError::Other(error.to_string()))?;
             packed.map_err(|error| DeployError::Usage(format!("files: {error}")))?
         }
@@ -188,7 +188,7 @@ pub async fn upload(
                 )
             })?;
             let from = Arc::clone(&packed);
-            let chunk = tokio::task::spawn_blocking(move || from.chunk(at)).await;
+            let chunk = starling_spawn::spawn_blocking(move || from.chunk(at)).await;
             let chunk = chunk.map_err(|error| DeployError::Other(error.to_string()))?;
             let chunk = chunk.map_err(|error| DeployError::Other(format!("files: {error}")))?;
             report(chunk.len() as u64);

@@ -1,10 +1,9 @@
 //! Detects new images under the names that running jobs use.
 
-use std::collections::BTreeMap;
-
 use futures::future::try_join_all;
 use starling_api::{Client, ClientError, JobDetail, JobState, codes};
 use starling_jobfile::desired_jobs::DesiredJob;
+use starling_sorted::SortedMap;
 
 /// Number of images that a plan checks at a time.
 const CONCURRENT_CHECKS: usize = 8;
@@ -17,7 +16,7 @@ pub(crate) async fn with_newer_ids(
     existing: &[JobDetail],
 ) -> Result<Vec<DesiredJob>, ClientError> {
     let (mut jobs, mut wanted) = (wanted.to_vec(), wanted.iter());
-    let mut named: BTreeMap<_, Vec<&JobDetail>> = BTreeMap::new();
+    let mut named: SortedMap<_, Vec<&JobDetail>> = SortedMap::new();
     for job in existing {
         named
             .entry((Some(&*job.summary.project), &*job.summary.name))

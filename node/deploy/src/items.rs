@@ -52,7 +52,7 @@ pub async fn prepare(
     let beside = beside.ok_or_else(|| DeployError::Usage(needs_client(&part, "use `array`")))?;
     text_file::check_path(&beside.join(&path))
         .map_err(|error| DeployError::Usage(format!("{part}: {error}")))?;
-    let packed = tokio::task::spawn_blocking(move || pack(&beside, &path)).await;
+    let packed = starling_spawn::spawn_blocking(move || pack(&beside, &path)).await;
     let packed = packed.map_err(|error| DeployError::Other(error.to_string()))?;
     let (packed, count) = packed.map_err(|error| DeployError::Usage(format!("{part}: {error}")))?;
     if job.count != 1 && job.count != count {

@@ -1,10 +1,9 @@
 //! Completes a merge of manifests with what only the running jobs show.
 
-use std::collections::BTreeSet;
-
 use starling_api::{ClientError, JobDetail, JobState, JobSummary};
 use starling_jobfile::desired_jobs::DesiredJobs;
 use starling_jobfile::kube::names_of;
+use starling_sorted::SortedSet;
 
 use crate::plan::is_scaled_to_zero;
 use crate::{DeployError, Deployer};
@@ -15,7 +14,7 @@ const MAX_NAMED: usize = 5;
 impl Deployer<'_> {
     /// The newest active job of each name in a project.
     async fn active_summaries(&self) -> Result<Vec<JobSummary>, ClientError> {
-        let (mut jobs, mut seen) = (self.client.jobs().await?.items, BTreeSet::new());
+        let (mut jobs, mut seen) = (self.client.jobs().await?.items, SortedSet::new());
         jobs.retain(|it| {
             it.state == JobState::Active
                 && it.run_of.is_none()
@@ -59,7 +58,7 @@ impl Deployer<'_> {
         for one in desired.jobs.extract_if(.., |one| is_off(one.key())) {
             self.warn(&format!("`{}` does not run, and `start` would use its earlier definition; apply its manifest instead", one.name()));
         }
-        let (mut losses, names): (_, BTreeSet<_>) =
+        let (mut losses, names): (_, SortedSet<_>) =
             (Vec::new(), desired.jobs.iter().map(|it| it.key()).collect());
         for one in &mut desired.jobs {
             let key = one.key();

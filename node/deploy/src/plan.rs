@@ -3,7 +3,7 @@
 pub mod pipeline;
 mod values;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -15,6 +15,7 @@ use starling_api::{
 };
 use starling_jobfile::desired_jobs::DesiredJob;
 use starling_request::spec_from_request;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::version::Transition;
 
 use crate::quotas::QuotaChange;
@@ -156,7 +157,7 @@ impl Plan {
             };
             let jobs = client.jobs().await?;
             deployer.silent(&jobs.silent);
-            let (mut existing, mut seen) = (Vec::new(), BTreeSet::new());
+            let (mut existing, mut seen) = (Vec::new(), SortedSet::new());
             // Ignore versions that an update is replacing. They stay active for a moment after it is complete.
             let replaced: BTreeSet<String> = jobs
                 .items
@@ -206,7 +207,7 @@ impl Plan {
         let settings = declared
             .iter()
             .filter_map(|service| Some((service.name.as_str(), service.update.as_ref()?)));
-        let settings: BTreeMap<_, _> = settings.collect();
+        let settings: SortedMap<_, _> = settings.collect();
         for (one, step) in wanted.iter().zip(&mut self.steps) {
             let is_compared =
                 one.job.project.as_deref() == Some(project) && step.action != Action::New;
@@ -260,7 +261,7 @@ impl Plan {
         existing: &[JobDetail],
         prune: bool,
     ) -> Self {
-        let mut by_name: BTreeMap<(&str, &str), Vec<&JobDetail>> = BTreeMap::new();
+        let mut by_name: SortedMap<(&str, &str), Vec<&JobDetail>> = SortedMap::new();
         for job in existing {
             let key = (job.summary.project.as_str(), job.summary.name.as_str());
             by_name.entry(key).or_default().push(job);
@@ -271,7 +272,7 @@ impl Plan {
             let same = by_name.remove(&(project, one.name())).unwrap_or_default();
             steps.push(step(one, &same));
         }
-        let off: BTreeSet<_> = off
+        let off: SortedSet<_> = off
             .iter()
             .map(|it| (it.job.project.as_deref(), it.name()))
             .collect();

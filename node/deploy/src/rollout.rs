@@ -4,7 +4,6 @@
 mod check;
 mod dependencies;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -14,6 +13,7 @@ use starling_api::{
     UpdateState, codes,
 };
 use starling_jobfile::desired_jobs::DesiredJob;
+use starling_sorted::SortedMap;
 use starling_units::Backoff;
 use tokio::time::Instant;
 
@@ -80,9 +80,9 @@ impl Rollout<'_> {
                     (None, _) => {}
                 }
             }
-            let (mut applied, mut declared) = (BTreeMap::new(), Vec::new());
+            let (mut applied, mut declared) = (SortedMap::new(), Vec::new());
             let list =
-                |applied: &BTreeMap<usize, Applied>| applied.values().cloned().collect::<Vec<_>>();
+                |applied: &SortedMap<usize, Applied>| applied.values().cloned().collect::<Vec<_>>();
             for at in order {
                 let (one, step) = (&wanted[at], &plan.steps[at]);
                 self.stop_predecessors(plan, at).await?;

@@ -1,11 +1,12 @@
 //! Runs a Compose service with `mode: global` that is not restarted: once on each present node. The engine has no such
 //! job, so each node gets a job `NAME@NODE` that is pinned to it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use starling_api::{ApiError, ClientError, JobRequest, NodeState, NodeView, codes};
 use starling_jobfile::desired_jobs::{DesiredJob, DesiredJobs};
 use starling_placement::Constraint;
+use starling_sorted::SortedMap;
 use starling_spec::After;
 
 use crate::{DeployError, Deployer};
@@ -26,7 +27,7 @@ pub(crate) async fn expand(
 
 fn spread(jobs: Vec<DesiredJob>, nodes: &[NodeView]) -> Result<Vec<DesiredJob>, DeployError> {
     let mut done: Vec<DesiredJob> = Vec::new();
-    let mut names: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut names: SortedMap<String, Vec<String>> = SortedMap::new();
     for mut one in jobs {
         let waits = std::mem::take(&mut one.after)
             .into_iter()

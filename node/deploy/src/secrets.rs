@@ -17,6 +17,7 @@ use starling_jobfile::desired_jobs::{
     DesiredJob, DesiredJobs, InlineSecret, Merged, Name, SecretPlace,
 };
 use starling_jobfile::kube::{hidden_secret, needs_value};
+use starling_sorted::SortedMap;
 use starling_spec::SecretRef;
 use starling_spec::secrets::{MAX_NAME, MAX_SECRETS, MAX_VALUE, TLS_PREFIX};
 
@@ -201,7 +202,7 @@ struct Settlement<'a> {
     jobs: Vec<JobSummary>,
     merged: &'a Merged,
     /// The version of each name in the file. `None` if it has none, or several.
-    versions: BTreeMap<Name, Option<String>>,
+    versions: SortedMap<Name, Option<String>>,
 }
 
 impl Settlement<'_> {
@@ -291,7 +292,7 @@ impl Settlement<'_> {
     }
 
     /// Stores the values that no job uses yet. If that fails, a later command asks for their manifest.
-    async fn unused_values(&mut self, certificates: &BTreeMap<Name, Vec<u8>>) {
+    async fn unused_values(&mut self, certificates: &SortedMap<Name, Vec<u8>>) {
         for (key, value) in self.merged.secret_values.iter().filter(|_| self.stores) {
             let tls = key
                 .1
@@ -326,8 +327,8 @@ impl Settlement<'_> {
 
 /// Notes the version of each value in the last file that its project stores: the new ones, and the earlier ones that do not
 /// depend on a Secret of this command.
-fn record_versions(merged: &mut Merged, new: BTreeMap<Name, Option<String>>) {
-    let mut versions: BTreeMap<_, _> = merged
+fn record_versions(merged: &mut Merged, new: SortedMap<Name, Option<String>>) {
+    let mut versions: SortedMap<_, _> = merged
         .hidden
         .iter()
         .map(|((key, _), version)| (key.clone(), Some(version.clone())))
@@ -370,12 +371,12 @@ impl Deployer<'_> {
             && wanted.merged.secret_values.is_empty()
             && wanted.jobs.iter().all(|it| it.with_values.is_none())
         {
-            record_versions(&mut wanted.merged, BTreeMap::new());
+            record_versions(&mut wanted.merged, SortedMap::new());
             return Ok(());
         }
         let mut settlement = Settlement {
             merged: &wanted.merged,
-            versions: BTreeMap::new(),
+            versions: SortedMap::new(),
             deployer: self,
             stores,
             jobs: self.client.jobs().await?.items,

@@ -80,7 +80,7 @@ pub async fn predict(
         drop(stdin);
         let mut lines = BufReader::new(stdout.take(MAX_OUTPUT)).lines();
         while let Ok(Some(line)) = lines.next_line().await {
-            match serde_json::from_str(&line).ok()? {
+            match serde_json::from_slice(line.as_bytes()).ok()? {
                 SimulatorLine::Progress { done, total } => progress(done, total),
                 SimulatorLine::Prediction(prediction) => return Some(Ok(*prediction)),
                 SimulatorLine::Invalid(text) => return Some(Err(plain(&text))),

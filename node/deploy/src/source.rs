@@ -19,6 +19,7 @@ use starling_jobfile::desired_jobs::{DesiredJob, DesiredJobs};
 use starling_jobfile::redact::without_secrets;
 use starling_jobfile::{Budget, job_file, kube};
 use starling_request::fill_in_time_zone;
+use starling_sorted::SortedSet;
 
 use crate::{DeployError, Deployer, run_once};
 pub use draft::{Draft, Needs};
@@ -238,7 +239,7 @@ impl Source {
     /// Replaces the jobs' input files by their hashes, and returns the contents to upload. Secret values are not among
     /// them.
     pub async fn prepare_files(&mut self) -> Result<Vec<Arc<Packed>>, DeployError> {
-        let (mut contents, mut errors, mut reported) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let (mut contents, mut errors, mut reported) = (Vec::new(), Vec::new(), SortedSet::new());
         for (at, one) in self.wanted.jobs.iter_mut().enumerate() {
             crate::secrets::withhold(one);
             // The other readers have resolved their paths.
@@ -430,7 +431,7 @@ fn resolves_container_names(nodes: &[NodeView]) -> bool {
 
 /// Checks that job names are unique within each project.
 fn check_unique_names(file: &str, jobs: &[DesiredJob]) -> Result<(), DeployError> {
-    let mut known = BTreeSet::new();
+    let mut known = SortedSet::new();
     let mut named = jobs.iter().filter(|one| one.job.project.is_some());
     match named.find(|one| !known.insert((&one.job.project, one.name()))) {
         None => Ok(()),

@@ -1,11 +1,10 @@
 //! Warnings about Traefik labels that depend on the jobs of other projects.
 
-use std::collections::BTreeSet;
-
 use starling_api::{ClientError, JobRequest, NodeState, NodeView, RunsOn};
 use starling_jobfile::compose::place;
 use starling_jobfile::desired_jobs::DesiredJobs;
 use starling_request::middlewares::shared_labels;
+use starling_sorted::SortedSet;
 
 use crate::Deployer;
 
@@ -44,7 +43,7 @@ fn distant<'a>(jobs: &[&'a JobRequest], all: &[&JobRequest]) -> Vec<&'a str> {
 }
 
 /// The other projects whose routers use a middleware that `job` shares and changes.
-fn outdated_projects<'a>(job: &JobRequest, running: &[&'a JobRequest]) -> BTreeSet<&'a str> {
+fn outdated_projects<'a>(job: &JobRequest, running: &[&'a JobRequest]) -> SortedSet<&'a str> {
     let before = running
         .iter()
         .find(|it| (&it.project, &it.name) == (&job.project, &job.name));
@@ -58,7 +57,7 @@ fn outdated_projects<'a>(job: &JobRequest, running: &[&'a JobRequest]) -> BTreeS
         .keys()
         .chain(after.keys())
         .filter(|key| before.get(*key) != after.get(*key));
-    let changed: BTreeSet<_> = changed.filter_map(|key| key.split('.').nth(3)).collect();
+    let changed: SortedSet<_> = changed.filter_map(|key| key.split('.').nth(3)).collect();
     let uses = |other: &JobRequest| {
         let lists = other
             .labels

@@ -3,7 +3,7 @@
 mod candidacy;
 
 use core::net::IpAddr;
-use std::collections::{BTreeMap, BTreeSet};
+use starling_sorted::{SortedMap, SortedSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -49,11 +49,11 @@ pub struct Link {
 pub struct Interfaces {
     pub links: Vec<Link>,
     /// The addresses on any interface that are not floating. They are never changed.
-    pub fixed: BTreeSet<IpAddr>,
+    pub fixed: SortedSet<IpAddr>,
     /// The floating addresses, which an earlier daemon may have left.
-    pub floating: BTreeSet<IpAddr>,
+    pub floating: SortedSet<IpAddr>,
     /// Those of them that outlive a renewal, so that no running daemon holds them.
-    pub extended: BTreeSet<IpAddr>,
+    pub extended: SortedSet<IpAddr>,
 }
 
 impl Interfaces {
@@ -205,7 +205,7 @@ pub(crate) struct Addresses {
     /// The cluster's ID and the time of the start, while the driver can carry out actions.
     started: Option<(String, Time)>,
     interfaces: Interfaces,
-    all: BTreeMap<IpAddr, Candidacy>,
+    all: SortedMap<IpAddr, Candidacy>,
     pub(crate) actions: Vec<AddressAction>,
 }
 
@@ -227,8 +227,8 @@ impl Addresses {
             AddressInput::Changed(interfaces) => {
                 // Only a new daemon adopts addresses.
                 self.interfaces = Interfaces {
-                    floating: BTreeSet::new(),
-                    extended: BTreeSet::new(),
+                    floating: SortedSet::new(),
+                    extended: SortedSet::new(),
                     ..interfaces
                 };
                 self.all
@@ -266,7 +266,7 @@ impl Addresses {
     /// Sets the addresses that this node could serve. Of two users of one address, the earlier one keeps it.
     pub(crate) fn want(
         &mut self,
-        wanted: &BTreeMap<(IpAddr, User), Readiness>,
+        wanted: &SortedMap<(IpAddr, User), Readiness>,
         gossip: &Gossip,
         now: Time,
     ) {

@@ -7,10 +7,10 @@
 //! This module has no clock and no disk. The daemon's journal and the simulator submit saves ([`GroupCommit::save`]),
 //! take the next transaction ([`GroupCommit::next`]) and report its result ([`GroupCommit::answered`]).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::Time;
 
 use crate::effect::{CommandError, Effect, Reply, Save};
@@ -57,7 +57,7 @@ pub struct Settled {
 /// A batch of rows, and the effects that wait for them.
 #[derive(Debug, Default)]
 struct Group {
-    rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    rows: SortedMap<Vec<u8>, Option<Vec<u8>>>,
     /// Approximate size of the rows, in bytes.
     bytes: usize,
     /// Whether any save is not lazy.

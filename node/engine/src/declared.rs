@@ -10,9 +10,9 @@ mod rows;
 mod tests;
 mod writes;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_wire::declared::{Entry, Name, Orders, Project, Revision, Service, Stamp};
 use starling_wire::{JobId, JobSpec, StaticHash, Time};
 
@@ -42,9 +42,9 @@ pub struct Declarations {
     /// The checksum of each bucket. Empty before the first row.
     sums: Vec<u64>,
     /// Number of references to each definition.
-    references: BTreeMap<StaticHash, u32>,
+    references: SortedMap<StaticHash, u32>,
     /// The rows of undeclared services, oldest first.
-    orders: BTreeSet<(Time, JobId)>,
+    orders: SortedSet<(Time, JobId)>,
 }
 
 impl Declarations {
@@ -155,7 +155,7 @@ impl Declarations {
     }
 
     /// The rows with these keys. Each definition follows the first row that refers to it, since a peer refuses it before.
-    pub(crate) fn rows(&self, mut keys: BTreeSet<Key>) -> Vec<Entry> {
+    pub(crate) fn rows(&self, mut keys: SortedSet<Key>) -> Vec<Entry> {
         let mut all = Vec::new();
         while let Some(key) = keys.pop_first() {
             let Some(entry) = self.get(&key) else {
@@ -176,9 +176,9 @@ impl Declarations {
         &mut self,
         mut entries: Vec<Entry>,
         saves: &mut Vec<Save>,
-    ) -> BTreeSet<Key> {
-        entries.sort_by_cached_key(Row::key);
-        let (mut changed, mut released) = (BTreeSet::new(), Vec::new());
+    ) -> SortedSet<Key> {
+        entries.order_by_cached_key(Row::key);
+        let (mut changed, mut released) = (SortedSet::new(), Vec::new());
         for news in &entries {
             let key = news.key();
             let before = self.get(&key).cloned();

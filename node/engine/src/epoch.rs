@@ -4,8 +4,7 @@
 //! An epoch has its term in its upper bits. The low eight bits of a term identify the owner that began it, so that
 //! two owners that begin to act at the same time do so in different terms.
 
-use std::collections::BTreeSet;
-
+use starling_sorted::SortedSet;
 use starling_wire::{Epoch, NodeId};
 
 /// How many of an epoch's low bits count placements within a term.
@@ -32,7 +31,7 @@ pub(crate) fn next_epoch(term: u32, last: Epoch) -> Epoch {
 /// The low bits of the terms of `node`: a byte of its ID, or the next free value if a peer with a lower ID has that.
 fn owner_bits(node: NodeId, peers: &[NodeId]) -> u32 {
     let mask = (1 << OWNER_BITS) - 1;
-    let lower: BTreeSet<_> = peers.iter().filter(|it| **it < node).collect();
+    let lower: SortedSet<_> = peers.iter().filter(|it| **it < node).collect();
     let free = |taken: &[u32], node: &NodeId| {
         let mut values = (0..=mask).map(|step| node.tag().wrapping_add(step) & mask);
         values.find(|it| !taken.contains(it)).unwrap_or(0)

@@ -11,10 +11,10 @@
 //! hashing with bounded loads (Mirrokni et al. 2018).
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_gossip::{Gossip, Member, MemberState};
+use starling_sorted::{Order as _, SortedMap};
 use starling_wire::ids::rendezvous;
 use starling_wire::sharing::Preemptible;
 use starling_wire::{JobSpec, NodeId, Time};
@@ -52,7 +52,7 @@ pub(crate) fn may_miss_nodes(spec: &JobSpec, gossip: &Gossip) -> bool {
 
 /// Scouts that have rejected this node, and when.
 #[derive(Debug, Default)]
-pub(crate) struct FullScouts(BTreeMap<NodeId, Time>);
+pub(crate) struct FullScouts(SortedMap<NodeId, Time>);
 
 impl FullScouts {
     pub(crate) fn insert(&mut self, scout: NodeId, now: Time) {
@@ -117,7 +117,7 @@ impl Scouts {
     pub(crate) fn of(&self, member: &NodeId) -> Vec<NodeId> {
         let mut scouts = self.0.clone();
         if scouts.len() > SCOUTS {
-            scouts.sort_by_cached_key(|scout| Reverse(rendezvous(member.head(), scout.head())));
+            scouts.order_by_cached_key(|scout| Reverse(rendezvous(member.head(), scout.head())));
             scouts.truncate(SCOUTS);
         }
         scouts
@@ -141,9 +141,9 @@ pub(crate) const MAX_PREEMPTIBLE: usize = 16;
 /// The nodes that have chosen this one as their scout, and when each was last heard. They stay in the gossip view.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
-    members: BTreeMap<NodeId, Time>,
+    members: SortedMap<NodeId, Time>,
     /// The preemptible tasks of each node, and when they were reported. With one group, reports are not repeated.
-    preemptible: BTreeMap<NodeId, (Time, Vec<Preemptible>)>,
+    preemptible: SortedMap<NodeId, (Time, Vec<Preemptible>)>,
     changed: bool,
 }
 
@@ -208,14 +208,14 @@ impl Group {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
     use rand::{RngExt, SeedableRng};
     use rand_chacha::ChaCha12Rng;
+    use starling_sorted::SortedSet;
 
     use super::*;
 
-    fn members(count: usize) -> BTreeSet<NodeId> {
+    fn members(count: usize) -> SortedSet<NodeId> {
         let mut rng = ChaCha12Rng::seed_from_u64(1);
         (0..count).map(|_| NodeId(rng.random())).collect()
     }
@@ -233,7 +233,7 @@ mod tests {
         for count in [2_000, 10_000] {
             let members = members(count);
             let scouts = Scouts::among(members.iter().copied(), members.len());
-            let mut groups = BTreeMap::<NodeId, usize>::new();
+            let mut groups = SortedMap::<NodeId, usize>::new();
             for scout in members.iter().flat_map(|member| scouts.of(member)) {
                 *groups.entry(scout).or_default() += 1;
             }

@@ -8,11 +8,11 @@ mod sizes;
 mod task;
 mod territory;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_placement::{Decision, Priority, Resources};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::declared::Version;
 use starling_wire::job::MAX_COUNT;
 use starling_wire::sizing::Staging;
@@ -112,7 +112,7 @@ impl Counts {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Prefetch {
     /// Each host that was asked, and whether it has finished.
-    pub(crate) hosts: BTreeMap<NodeId, bool>,
+    pub(crate) hosts: SortedMap<NodeId, bool>,
     pub(crate) next_request: Time,
 }
 
@@ -169,7 +169,7 @@ pub struct Job {
     /// Owners that were replaced while they were dead: they may act on a record of their own.
     pub(crate) former: Vec<NodeId>,
     /// Owners that refused its record.
-    pub(crate) refused_by: BTreeSet<NodeId>,
+    pub(crate) refused_by: SortedSet<NodeId>,
     /// Whether this node is the acting owner, with the state of that role.
     pub(crate) role: Role,
     /// Which owner announced its end.
@@ -179,9 +179,9 @@ pub struct Job {
     /// The greatest generation of its tasks.
     pub(crate) generation: u32,
     /// Number of consecutive failures on each node, and the time of the last one.
-    pub(crate) failures: BTreeMap<NodeId, (u32, Time)>,
+    pub(crate) failures: SortedMap<NodeId, (u32, Time)>,
     /// Nodes that moved its tasks off to meet a slowdown limit, and until when they are avoided.
-    pub(crate) moved_off: BTreeMap<NodeId, Time>,
+    pub(crate) moved_off: SortedMap<NodeId, Time>,
     /// Whether hosts are probed directly, because one refused its tasks for a slowdown limit, which scouts do not know,
     /// after repeated refusals, or because its replicas are rebalanced.
     pub(crate) asks_hosts: bool,
@@ -248,13 +248,13 @@ impl Job {
             refusals: 0,
             durable: false,
             former: Vec::new(),
-            refused_by: BTreeSet::new(),
+            refused_by: SortedSet::new(),
             role: Role::Acting(Leadership::default()),
             completion: Completion::default(),
             fully_replicated: false,
             generation: 0,
-            failures: BTreeMap::new(),
-            moved_off: BTreeMap::new(),
+            failures: SortedMap::new(),
+            moved_off: SortedMap::new(),
             spec,
         }
     }

@@ -5,8 +5,7 @@
 //! lease from before its request, and needs grants from a majority of the owners, which never change. Two hosts could
 //! therefore run a task at once only if one owner had granted both.
 
-use std::collections::BTreeSet;
-
+use starling_sorted::SortedSet;
 use starling_wire::Epoch;
 
 /// An owner's grant for a task. `H` identifies hosts, and times are by the owner's clock.
@@ -75,7 +74,7 @@ pub fn release<H: PartialEq, T: Copy>(grant: &mut Grant<H, T>, host: H, epoch: E
 pub struct Lease<O, T> {
     round: u64,
     asked: T,
-    agreed: BTreeSet<O>,
+    agreed: SortedSet<O>,
     until: T,
 }
 
@@ -84,7 +83,7 @@ impl<O, T: Default> Default for Lease<O, T> {
         Self {
             round: 0,
             asked: T::default(),
-            agreed: BTreeSet::new(),
+            agreed: SortedSet::new(),
             until: T::default(),
         }
     }

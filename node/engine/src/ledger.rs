@@ -3,11 +3,11 @@
 //! Nothing is stored. A new ledger grants nothing until all owners have had time to report what they have. A lowered
 //! allowance is free only when its owner has confirmed it.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_placement::Amounts;
 use starling_placement::quota::{Ceiling, divide, next_ceiling};
+use starling_sorted::SortedMap;
 use starling_wire::sharing::{SharingMessage, Usage, UsageReport};
 use starling_wire::{NodeId, Time};
 
@@ -43,7 +43,7 @@ impl Account {
 
 /// The accounts of the projects whose ledger this node is, by project and owner.
 #[derive(Debug, Default)]
-pub(crate) struct Ledger(BTreeMap<String, BTreeMap<NodeId, Account>>);
+pub(crate) struct Ledger(SortedMap<String, SortedMap<NodeId, Account>>);
 
 impl Ledger {
     /// Closes the accounts of owners that have stopped reporting.
@@ -73,7 +73,7 @@ impl Ledger {
             .0
             .get(project)
             .is_some_and(|accounts| accounts.contains_key(&owner));
-        if !is_known && self.0.values().map(BTreeMap::len).sum::<usize>() >= MAX_ACCOUNTS {
+        if !is_known && self.0.values().map(SortedMap::len).sum::<usize>() >= MAX_ACCOUNTS {
             return Vec::new();
         }
         let accounts = self.0.entry(project.to_owned()).or_default();
@@ -119,7 +119,7 @@ impl Ledger {
 
 /// The owner that must preempt tasks. There is none while a report is overdue, because a successor may report the same tasks.
 fn ceiling(
-    accounts: &BTreeMap<NodeId, Account>,
+    accounts: &SortedMap<NodeId, Account>,
     quota: &Amounts,
     now: Time,
 ) -> Option<(NodeId, Ceiling)> {
@@ -138,7 +138,7 @@ fn ceiling(
 
 /// Moves each allowance towards its owner's part of the quota. Returns the owners whose allowance has changed.
 fn grant(
-    accounts: &mut BTreeMap<NodeId, Account>,
+    accounts: &mut SortedMap<NodeId, Account>,
     quota: &Amounts,
     is_warm: bool,
     now: Time,
@@ -221,7 +221,7 @@ mod tests {
         owner: NodeId,
         (has, version): (u64, u64),
         second: u64,
-    ) -> BTreeMap<NodeId, (u64, u64)> {
+    ) -> SortedMap<NodeId, (u64, u64)> {
         let report = UsageReport {
             requests: vec![Request::new(Priority::Batch, cpu_amount(1), 999, 0)],
             allowance: cpu_amount(has),

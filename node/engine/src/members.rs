@@ -1,11 +1,12 @@
 //! The members that count for majorities: those of the membership log, and those seen in any run of this daemon. The
 //! view cannot serve, because it starts empty and never learns of a dead node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_gossip::{Gossip, LINK_LABEL, Member, MemberState};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobSpec, Load, NodeId, NodeStatic, Time};
 
 use crate::effect::Save;
@@ -44,7 +45,7 @@ pub(crate) struct MemberRow {
 
 #[derive(Debug, Default)]
 pub(crate) struct Members {
-    rows: BTreeMap<NodeId, MemberRow>,
+    rows: SortedMap<NodeId, MemberRow>,
     next_refresh: Time,
     started: Time,
     /// Whether those clocks have been equal since this daemon's start.
@@ -55,7 +56,7 @@ pub(crate) struct Members {
 
 impl Members {
     pub(crate) const fn restored(
-        rows: BTreeMap<NodeId, MemberRow>,
+        rows: SortedMap<NodeId, MemberRow>,
         seeds: Vec<NodeId>,
         now: Time,
     ) -> Self {
@@ -199,7 +200,7 @@ impl Members {
     /// The members that are not in the view. A partial view lacks live members too, so there are none then.
     pub(crate) fn unseen<'a>(&'a self, gossip: &'a Gossip) -> impl Iterator<Item = Member<'a>> {
         let logged = gossip.roster().members();
-        let mut nodes = BTreeSet::new();
+        let mut nodes = SortedSet::new();
         if gossip.sees_all() && logged.len() <= MAX_MEMBERS {
             let all = self.rows.keys().chain(logged.keys());
             nodes.extend(all.filter(|it| gossip.state(it).is_none() && counts(it, gossip)));

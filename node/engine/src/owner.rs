@@ -15,8 +15,7 @@ mod timers;
 mod workloads;
 mod zones;
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::jobs::JobMessage;
 use starling_wire::sharing::SharingMessage;
 use starling_wire::{JobId, NodeId, Outcome, TaskId, Time};
@@ -238,7 +237,7 @@ impl Owner {
     }
 
     /// The usage and the waiting tasks of the jobs for which this node acts, by project.
-    pub(crate) fn project_usage(&self, me: NodeId) -> BTreeMap<String, ProjectStatus> {
+    pub(crate) fn project_usage(&self, me: NodeId) -> SortedMap<String, ProjectStatus> {
         self.scheduler.project_usage(&self.jobs, me)
     }
 
@@ -316,7 +315,7 @@ impl Owner {
     }
 
     /// The hosts on which this node has holds, if they have changed.
-    pub(crate) fn take_hold_hosts(&mut self) -> Option<BTreeSet<NodeId>> {
+    pub(crate) fn take_hold_hosts(&mut self) -> Option<SortedSet<NodeId>> {
         self.scheduler.take_hold_hosts()
     }
 

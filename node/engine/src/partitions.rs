@@ -3,10 +3,11 @@
 //! This is one node's view. Together with the other nodes' logs it shows the actions of each side. A crashed machine
 //! looks the same from here, but its own records show that it was down.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use starling_sorted::SortedMap;
 use starling_wire::job::Reconcile;
 use starling_wire::{JobId, NodeId, TaskId, Time};
 
@@ -43,7 +44,7 @@ pub struct PartitionRecord {
     /// When the first of them was marked dead.
     pub began: Time,
     /// The unreachable nodes, each with the time of its return.
-    pub away: BTreeMap<NodeId, Option<Time>>,
+    pub away: SortedMap<NodeId, Option<Time>>,
     /// Number of jobs that this node accepted meanwhile.
     pub accepted: u32,
     /// The first of them.
@@ -111,7 +112,7 @@ impl PartitionLog {
         }
         self.all.push_back(PartitionRecord {
             began: now,
-            away: BTreeMap::from([(node, None)]),
+            away: SortedMap::from([(node, None)]),
             accepted: 0,
             jobs: Vec::new(),
             replaced: 0,

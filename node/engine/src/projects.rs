@@ -2,13 +2,13 @@
 //!
 //! An entry without settings only names a ledger. It is not stored, and expires unless an owner renews it.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_gossip::{Gossip, MemberState};
 use starling_placement::Amounts;
 use starling_placement::fairness::DEFAULT_WEIGHT;
 use starling_placement::items::{self, WHOLE, is_resource_name};
+use starling_sorted::SortedMap;
 use starling_wire::ids::rendezvous;
 use starling_wire::jobs::JobMessage;
 use starling_wire::route::IpRange;
@@ -50,7 +50,7 @@ impl MeanNode {
                 .filter(|it| it.state.is_live())
                 .filter_map(|it| it.fixed)
             {
-                sum.add_tasks(&fixed.capacity, &BTreeMap::new(), 1);
+                sum.add_tasks(&fixed.capacity, &SortedMap::new(), 1);
                 for (resource, ids) in items::published(&fixed.labels) {
                     sum.add_one(resource, ids.count() as u64 * u64::from(WHOLE));
                 }
@@ -87,7 +87,7 @@ pub struct ProjectStatus {
 #[derive(Debug, Default)]
 pub(crate) struct Projects {
     pub(crate) entries: Table<ProjectEntry>,
-    stable_since: BTreeMap<String, Time>,
+    stable_since: SortedMap<String, Time>,
 }
 
 impl Projects {

@@ -5,12 +5,12 @@ pub(crate) mod chain;
 pub(crate) mod facts;
 pub(crate) mod transport;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_gossip::Gossip;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::declared::DeclaredMessage;
 use starling_wire::jobs::JobMessage;
 use starling_wire::proofs::{JobFacts, JobProof};
@@ -110,25 +110,25 @@ struct Issued {
     base: JobProof,
     owners: Option<JobProof>,
     /// The owners that were sent a proof.
-    informed: BTreeSet<NodeId>,
+    informed: SortedSet<NodeId>,
     /// The proof of each host, and when it was last sent.
-    hosts: BTreeMap<NodeId, (JobProof, Time)>,
+    hosts: SortedMap<NodeId, (JobProof, Time)>,
 }
 
 /// This node's proofs. In a cluster without workers there are none.
 #[derive(Debug, Default)]
 pub(crate) struct Proofs {
-    received: BTreeMap<JobId, Received>,
+    received: SortedMap<JobId, Received>,
     /// Jobs whose entry in `received` has changed, and whether it is new.
-    unsaved: BTreeMap<JobId, bool>,
-    issued: BTreeMap<JobId, Issued>,
+    unsaved: SortedMap<JobId, bool>,
+    issued: SortedMap<JobId, Issued>,
     next_sweep: Time,
     pub(crate) arrivals: Arrivals,
     pub(crate) verifier: Verifier,
 }
 
 impl Proofs {
-    pub(crate) fn restore(&mut self, received: BTreeMap<JobId, Received>) {
+    pub(crate) fn restore(&mut self, received: SortedMap<JobId, Received>) {
         self.received = received;
     }
 
@@ -232,8 +232,8 @@ impl Proofs {
             let issued = Issued {
                 base,
                 owners: None,
-                informed: BTreeSet::new(),
-                hosts: BTreeMap::new(),
+                informed: SortedSet::new(),
+                hosts: SortedMap::new(),
             };
             self.issued.insert(job.id, issued);
         }
@@ -376,7 +376,7 @@ impl Proofs {
             },
             _ => Vec::new(),
         };
-        let mut jobs: BTreeSet<JobId> = proofs.iter().map(job_of).collect();
+        let mut jobs: SortedSet<JobId> = proofs.iter().map(job_of).collect();
         let needed = needed.into_iter().filter(|it| jobs.insert(job_of(it)));
         proofs.extend(needed.cloned());
     }
@@ -406,7 +406,7 @@ impl Proofs {
     pub(crate) fn sweep(
         &mut self,
         has_job: impl Fn(JobId) -> bool,
-        mut volumes: BTreeSet<StaticHash>,
+        mut volumes: SortedSet<StaticHash>,
         (now, gossip): (Time, &Gossip),
         saves: &mut Vec<Save>,
     ) {

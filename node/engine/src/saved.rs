@@ -14,7 +14,7 @@ mod synthetic;
 pub(crate) mod trust;
 pub(crate) mod volumes;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use starling_gossip::Seed;
 use starling_placement::items::AssignedItem;
 use starling_placement::{ClassId, Priority, Resources};
+use starling_sorted::SortedMap;
 use starling_wire::declared::Entry;
 use starling_wire::removals::Removal;
 use starling_wire::sharing::ProjectEntry;
@@ -195,14 +196,14 @@ pub(crate) struct Read {
     pub(crate) sleepers: Vec<(ClassId, Resources)>,
     pub(crate) draining: bool,
     pub(crate) drain_deadline: Option<Time>,
-    pub(crate) jobs: BTreeMap<JobId, Job>,
-    pub(crate) held: BTreeMap<TaskId, AllocationRow>,
+    pub(crate) jobs: SortedMap<JobId, Job>,
+    pub(crate) held: SortedMap<TaskId, AllocationRow>,
     /// Observations by tag, as they were signed; gossip reads them.
     pub(crate) observations: Vec<(u64, Vec<u8>)>,
     /// Leases that were granted.
-    pub(crate) grants: BTreeMap<TaskId, GrantRow>,
+    pub(crate) grants: SortedMap<TaskId, GrantRow>,
     /// The specs of the jobs with allocations.
-    pub(crate) specs: BTreeMap<JobId, JobSpec>,
+    pub(crate) specs: SortedMap<JobId, JobSpec>,
     /// Tombstones of deleted jobs.
     pub(crate) closed: Vec<(JobId, Tombstone)>,
     /// Partition records, oldest first.
@@ -210,7 +211,7 @@ pub(crate) struct Read {
     pub(crate) volumes: Vec<VolumeHome>,
     pub(crate) copies: Vec<VolumeCopy>,
     pub(crate) projects: Vec<ProjectEntry>,
-    pub(crate) proofs: BTreeMap<JobId, Received>,
+    pub(crate) proofs: SortedMap<JobId, Received>,
     pub(crate) removals: Vec<Removal>,
     pub(crate) declarations: Vec<Entry>,
 }

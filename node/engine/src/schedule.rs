@@ -72,10 +72,10 @@ pub(crate) fn run_id(run: &RunOf) -> JobId {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use starling_sorted::SortedSet;
     use starling_wire::Schedule;
 
     use super::*;
-    use std::collections::BTreeSet;
 
     use starling_wire::NodeId;
 
@@ -122,7 +122,7 @@ mod tests {
             run(1, 60, Some(1)),
             run(1, 60, Some(2)),
         ];
-        assert_eq!(BTreeSet::from(all).len(), all.len());
+        assert_eq!(SortedSet::from(all).len(), all.len());
         assert_eq!(run(1, 60, None), all[0]);
     }
 }

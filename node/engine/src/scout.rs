@@ -1,12 +1,11 @@
 //! The scout role. A scout knows the occupancy of each node in its group, and answers owners' queries for candidates.
 
-use std::collections::BTreeSet;
-
 use rand::RngExt;
 use starling_placement::plan::CachedNode;
 use starling_placement::preempt::{Cost, cheapest};
 use starling_placement::select::Purpose;
 use starling_placement::{Need, Plan, Resources, Rule, plan};
+use starling_sorted::{Order as _, SortedSet};
 use starling_wire::NodeId;
 use starling_wire::jobs::{CandidateNode, JobMessage};
 use starling_wire::sharing::{Preemptible, SharingMessage};
@@ -56,12 +55,12 @@ pub(crate) fn redirect_if_full(node: NodeId, ctx: &mut Ctx<'_>) {
 }
 
 /// The nodes that this scout can offer.
-pub(crate) fn places(ctx: &mut Ctx<'_>) -> BTreeSet<NodeId> {
+pub(crate) fn places(ctx: &mut Ctx<'_>) -> SortedSet<NodeId> {
     let gossip = ctx.gossip;
     if is_one_group(gossip) {
         return gossip.live().collect();
     }
-    let mut places: BTreeSet<NodeId> = ctx.group.members(ctx.now).collect();
+    let mut places: SortedSet<NodeId> = ctx.group.members(ctx.now).collect();
     places.insert(ctx.me);
     // A node that is asked although it is no scout has no group, so it uses gossiped loads.
     let is_scout = Scouts::in_view(gossip).contains(&ctx.me);
@@ -138,7 +137,7 @@ pub(crate) fn on_find_victims(
         ))
     });
     let mut items: Vec<(NodeId, Cost)> = costs.collect();
-    items.sort_by_key(|(_, cost)| *cost);
+    items.order_by_key(|(_, cost)| *cost);
     items.truncate(
         (tasks as usize)
             .saturating_add(SPARE_COSTS)

@@ -1,12 +1,12 @@
 //! The replicated table. Every node stores all rows, and merges them in any order with the same result.
 //! `engine::tables` spreads them.
 
-use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use rand::seq::IteratorRandom;
 use serde::Serialize;
 use starling_gossip::{Gossip, MemberState};
+use starling_sorted::SortedMap;
 use starling_wire::jobs::JobMessage;
 use starling_wire::{MAX_FRAME, NodeId, StaticHash, codec};
 
@@ -35,16 +35,16 @@ pub(crate) trait Row: Clone + PartialEq + Serialize {
 }
 
 #[derive(Debug)]
-pub(crate) struct Table<R: Row>(BTreeMap<R::Key, R>);
+pub(crate) struct Table<R: Row>(SortedMap<R::Key, R>);
 
 impl<R: Row> Default for Table<R> {
     fn default() -> Self {
-        Self(BTreeMap::new())
+        Self(SortedMap::new())
     }
 }
 
 impl<R: Row> Deref for Table<R> {
-    type Target = BTreeMap<R::Key, R>;
+    type Target = SortedMap<R::Key, R>;
 
     fn deref(&self) -> &Self::Target {
         &self.0

@@ -2,6 +2,7 @@
 //! its own turn from the labels of the others. The driver installs.
 
 use starling_gossip::{Gossip, MemberState};
+use starling_sorted::Order as _;
 use starling_wire::trust::EntryHash;
 use starling_wire::{NodeId, labels};
 
@@ -73,7 +74,7 @@ pub(crate) fn participants(
         }
     });
     let mut all = Vec::from_iter(all);
-    all.sort_by_key(|it| (it.is_admin, it.node));
+    all.order_by_key(|it| (it.is_admin, it.node));
     all
 }
 

@@ -8,10 +8,10 @@ pub(crate) mod manager;
 pub(crate) mod nodes;
 pub(crate) mod quorum;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_gossip::Gossip;
+use starling_sorted::SortedMap;
 use starling_wire::jobs::JobMessage;
 use starling_wire::volumes::MAX_HOMES;
 use starling_wire::volumes::MAX_NAME;
@@ -44,13 +44,13 @@ pub(crate) struct Volumes {
     pub(crate) homes: Table<VolumeHome>,
     /// Homes that workers have reported without a proof. They keep tasks from starting with an empty volume, but replace
     /// no home, and are neither stored nor forwarded.
-    unconfirmed: BTreeMap<String, VolumeHome>,
+    unconfirmed: SortedMap<String, VolumeHome>,
     /// Volumes that a local task has recently created, and when.
-    made: BTreeMap<String, Time>,
+    made: SortedMap<String, Time>,
     /// Volumes of this node that no task may use for now, and until when.
-    reserved: BTreeMap<String, Time>,
+    reserved: SortedMap<String, Time>,
     /// Why homes refused tasks, and when.
-    refusals: BTreeMap<String, (String, Time)>,
+    refusals: SortedMap<String, (String, Time)>,
     pub(crate) copies: VolumeCopies,
     pub(crate) local: LocalVolumes,
     pub(crate) quorum: Quorum,

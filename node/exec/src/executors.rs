@@ -4,7 +4,6 @@
 mod faults;
 mod isolation;
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -20,6 +19,7 @@ use starling_runner::logs::Logs;
 use starling_runner::runner::Key;
 use starling_runner::task_pids::TaskPids;
 use starling_runner::vms::{self, Qemu};
+use starling_sorted::SortedSet;
 use starling_wire::{ContainerRuntime, Epoch, Outcome, Port, TaskId, Transport, VmMonitor};
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::mpsc::error::TryRecvError;
@@ -138,7 +138,7 @@ impl Executors {
         let (containers, found, container_events) = found?;
         held.extend(found);
         let running = held.iter().filter(|held| held.ended.is_none());
-        let mut running: BTreeSet<Key> = running.map(|held| (held.task, held.epoch)).collect();
+        let mut running: SortedSet<Key> = running.map(|held| (held.task, held.epoch)).collect();
         running.extend(containers.running());
         let ports = Arc::new(DynamicPorts::open(&config.dir, &running));
         containers
@@ -260,7 +260,7 @@ impl Executors {
     }
 
     /// The containers that run or may run.
-    pub fn running_containers(&self) -> BTreeSet<(TaskId, Epoch)> {
+    pub fn running_containers(&self) -> SortedSet<(TaskId, Epoch)> {
         self.containers.running()
     }
 
@@ -350,12 +350,12 @@ impl Executors {
     }
 
     /// The TCP ports at which a container can be reached at its own address.
-    pub async fn ports_of(&self, key: (TaskId, Epoch)) -> BTreeSet<u16> {
+    pub async fn ports_of(&self, key: (TaskId, Epoch)) -> SortedSet<u16> {
         self.containers.ports_of(key).await
     }
 
     /// Like [`Self::ports_of`], for UDP.
-    pub async fn udp_ports_of(&self, key: (TaskId, Epoch)) -> BTreeSet<u16> {
+    pub async fn udp_ports_of(&self, key: (TaskId, Epoch)) -> SortedSet<u16> {
         self.containers.udp_ports_of(key).await
     }
 

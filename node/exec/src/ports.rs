@@ -1,6 +1,5 @@
 //! Chooses the dynamic ports of tasks. Each task's ports are stored in a file, so that a later daemon knows them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::ops::RangeInclusive;
@@ -13,6 +12,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, soc
 use starling_runner::launch::Launch;
 use starling_runner::paths;
 use starling_runner::runner::Key;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{Port, Transport};
 
 /// The ports above Linux's default ephemeral range. An outgoing connection cannot take one before the task binds it.
@@ -35,12 +35,12 @@ pub(crate) enum AssignError {
 #[derive(Debug)]
 pub(crate) struct DynamicPorts {
     dir: PathBuf,
-    assigned: Mutex<BTreeMap<Key, Vec<Port>>>,
+    assigned: Mutex<SortedMap<Key, Vec<Port>>>,
 }
 
 impl DynamicPorts {
     /// Reads the ports of the `running` tasks, and removes the files of all others.
-    pub(crate) fn open(dir: &Path, running: &BTreeSet<Key>) -> Self {
+    pub(crate) fn open(dir: &Path, running: &SortedSet<Key>) -> Self {
         let ports = Self {
             dir: dir.join(PORTS),
             assigned: Mutex::default(),
@@ -75,7 +75,7 @@ impl DynamicPorts {
         }
         let mut assigned = self.assigned.lock();
         let all = assigned.values().flatten().chain(&*ports);
-        let mut taken: BTreeSet<u16> = all.map(|port| port.host).collect();
+        let mut taken: SortedSet<u16> = all.map(|port| port.host).collect();
         let mut earlier = assigned.get(&key).into_iter().flatten();
         let mut chosen = Vec::new();
         for port in ports.iter_mut().filter(|port| port.host == 0) {
@@ -109,7 +109,7 @@ impl DynamicPorts {
 }
 
 /// The search starts at a random port, so that daemons on one machine and successive tasks rarely choose the same.
-fn find_free(transport: Transport, taken: &BTreeSet<u16>) -> Option<u16> {
+fn find_free(transport: Transport, taken: &SortedSet<u16>) -> Option<u16> {
     let first = RandomState::new().hash_one(()) as usize % RANGE.len();
     let mut candidates = RANGE.cycle().skip(first).take(RANGE.len());
     candidates.find(|port| {
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn ports_are_distinct_and_known_to_the_next_daemon_while_their_task_runs() {
         let dir = tempfile::tempdir().unwrap();
-        let ports = DynamicPorts::open(dir.path(), &BTreeSet::new());
+        let ports = DynamicPorts::open(dir.path(), &SortedSet::new());
         let (mut container, mut process) = (launch(), launch());
         let asked = ["0:80", "81:81", "127.0.0.1:0:53/udp"].map(|text| text.parse().unwrap());
         container.container.as_mut().unwrap().ports = asked.to_vec();
@@ -164,15 +164,15 @@ mod tests {
         assert_eq!(ports.of(keys[0]), [given[0], given[2]]);
         assert_eq!(given[1], asked[1]);
         assert_eq!(process.env[VARIABLE], own[0].host.to_string());
-        let hosts = BTreeSet::from([given[0].host, given[2].host, own[0].host]);
+        let hosts = SortedSet::from([given[0].host, given[2].host, own[0].host]);
         assert_eq!(hosts.range(RANGE).count(), 3);
 
         let next = DynamicPorts::open(dir.path(), &keys.into());
         assert_eq!(keys.map(|key| next.of(key)), keys.map(|key| ports.of(key)));
         next.release(keys[0]);
         assert_eq!(paths::keys(&next.dir), [keys[1]].into());
-        DynamicPorts::open(dir.path(), &BTreeSet::new());
-        assert_eq!(paths::keys(&next.dir), BTreeSet::new());
+        DynamicPorts::open(dir.path(), &SortedSet::new());
+        assert_eq!(paths::keys(&next.dir), SortedSet::new());
     }
 
     #[test]

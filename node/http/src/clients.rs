@@ -1,12 +1,12 @@
 //! Limits the TCP connections of each client address. A connection that has presented no credential is closed for a
 //! newer one, so idle connections cannot keep a user out, not even one behind the same address.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use starling_api::authority::client_address;
+use starling_sorted::SortedMap;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of TCP connections.
@@ -21,14 +21,14 @@ pub(crate) struct Clients(Arc<Mutex<Table>>);
 
 #[derive(Default)]
 struct Table {
-    addresses: BTreeMap<IpAddr, Connections>,
+    addresses: SortedMap<IpAddr, Connections>,
     next_id: u64,
 }
 
 #[derive(Default)]
 struct Connections {
     /// Those without a credential, oldest first, each with the token that closes it.
-    anonymous: BTreeMap<u64, CancellationToken>,
+    anonymous: SortedMap<u64, CancellationToken>,
     authenticated: usize,
 }
 

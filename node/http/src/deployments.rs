@@ -1,10 +1,11 @@
 //! Limits the plans, applies and downs that the daemon runs for its clients.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use starling_api::{ApiError, Client, CredentialKind, UserRole, UserView, codes};
+use starling_sorted::SortedMap;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::{Caller, Identity};
@@ -20,9 +21,9 @@ pub(crate) struct Deployments {
     /// A client of the daemon's own socket, so that these operations take the same path as the command line's.
     client: Client,
     /// The users of the running operations, by ticket.
-    running: Mutex<BTreeMap<Vec<u8>, Identity>>,
+    running: Mutex<SortedMap<Vec<u8>, Identity>>,
     /// The projects that an operation is changing, each with the token that cancels it.
-    changing: Mutex<BTreeMap<String, Arc<CancellationToken>>>,
+    changing: Mutex<SortedMap<String, Arc<CancellationToken>>>,
 }
 
 /// A running operation.
@@ -173,6 +174,7 @@ impl Drop for ProjectLock {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+
     use super::*;
 
     #[tokio::test]

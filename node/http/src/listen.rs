@@ -194,7 +194,7 @@ impl Listeners {
                     .admit_delegate(delegate, users.iter().flat_map(|it| it.users()).collect())
             };
             let polling = app.backend.poll_repositories(Arc::new(tickets));
-            let _polling = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(polling));
+            let _polling = tokio_util::task::AbortOnDropHandle::new(starling_spawn::spawn(polling));
             let server = Server {
                 service: TowerToHyperService::new(router(app)),
                 authority,

@@ -56,7 +56,7 @@ pub(crate) fn routes() -> Router<App> {
             Some(book) => file(&book, uri.path()),
             None => (StatusCode::NOT_FOUND, MISSING).into_response(),
         };
-        let answer = tokio::task::spawn_blocking(answer).await;
+        let answer = starling_spawn::spawn_blocking(answer).await;
         answer.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
     };
     Router::new()

@@ -1,10 +1,10 @@
 //! Limits the memory that files and declarations take together while the daemon works on them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use starling_api::{ApiError, codes};
+use starling_sorted::SortedMap;
 
 /// Maximum for all users together, in bytes.
 const MAX_TOTAL: usize = 256 << 20;
@@ -13,7 +13,7 @@ const MAX_PER_USER: usize = 160 << 20;
 
 /// The reserved bytes of each user.
 #[derive(Clone, Default)]
-pub(crate) struct Memory(Arc<Mutex<BTreeMap<String, usize>>>);
+pub(crate) struct Memory(Arc<Mutex<SortedMap<String, usize>>>);
 
 /// Memory that is released when this is dropped.
 pub(crate) struct Reservation {

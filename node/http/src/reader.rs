@@ -88,7 +88,7 @@ impl Reader {
             }
         }
         // The turn lasts while the reader runs, even if the client disconnects.
-        let read = tokio::task::spawn_blocking(move || (work(), drop(turn)).0);
+        let read = starling_spawn::spawn_blocking(move || (work(), drop(turn)).0);
         read.await
             .map_err(|error| ApiError::internal(error.to_string()))
     }

@@ -207,7 +207,8 @@ pub(crate) fn not_allowed(method: &Method, uri: &Uri) -> ApiError {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::collections::BTreeSet;
+
+    use starling_sorted::SortedSet;
 
     use super::*;
     use crate::access::routes::{Access, Audited, ROUTES};
@@ -215,12 +216,12 @@ mod tests {
     #[test]
     fn every_route_declares_its_role() {
         let document: serde_json::Value = serde_json::from_str(&openapi()).unwrap();
-        let mut served = BTreeSet::from(["GET /openapi.json".to_owned()]);
+        let mut served = SortedSet::from(["GET /openapi.json".to_owned()]);
         for (path, methods) in document["paths"].as_object().unwrap() {
             let methods = methods.as_object().unwrap().keys();
             served.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
         }
-        let declared: BTreeSet<_> = ROUTES.iter().map(|row| row.0.to_owned()).collect();
+        let declared: SortedSet<_> = ROUTES.iter().map(|row| row.0.to_owned()).collect();
         let differing: Vec<_> = served.symmetric_difference(&declared).collect();
         assert!(
             differing.is_empty(),

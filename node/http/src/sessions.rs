@@ -212,7 +212,7 @@ impl Sessions {
             token::write_file(&self.data_dir, FILE, &text)?;
             File::open(&self.data_dir)?.sync_all()
         };
-        tokio::task::spawn_blocking(write).await?
+        starling_spawn::spawn_blocking(write).await?
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use starling_api::{JobRequest, Quantity, SourceFile};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::After;
 
 /// A file's jobs.
@@ -17,7 +18,7 @@ pub struct DesiredJobs {
     /// The volume of each Kubernetes claim, with the name that versions up to 0.3 gave it.
     pub claims: BTreeMap<String, String>,
     /// The key and certificates of each TLS Secret that a route names, as PEM, by project and name.
-    pub certificates: BTreeMap<(String, String), Vec<u8>>,
+    pub certificates: SortedMap<(String, String), Vec<u8>>,
     /// Warnings, each with its file and line.
     pub warnings: Vec<String>,
     /// Warnings that apply only to clusters without cross-node name resolution.
@@ -36,17 +37,17 @@ pub type Name = (String, String);
 #[derive(Debug, Default)]
 pub struct Merged {
     /// The files that each project stores next, without secret values.
-    pub sources: BTreeMap<String, Vec<SourceFile>>,
+    pub sources: SortedMap<String, Vec<SourceFile>>,
     /// The jobs of stored workloads that another object of the command affects.
-    pub implied: BTreeSet<Name>,
+    pub implied: SortedSet<Name>,
     /// The Service names and routes that the stored manifests gave each job.
-    pub known_names: BTreeMap<Name, BTreeSet<String>>,
+    pub known_names: SortedMap<Name, BTreeSet<String>>,
     /// The values of the Secrets in the files.
-    pub secret_values: BTreeMap<Name, Vec<u8>>,
+    pub secret_values: SortedMap<Name, Vec<u8>>,
     /// For each secret name, the hidden texts that stand for its stored version, and that version.
-    pub hidden: BTreeMap<(Name, String), String>,
+    pub hidden: SortedMap<(Name, String), String>,
     /// The TLS Secrets that routes name, and whose values are hidden.
-    pub hidden_certificates: BTreeSet<Name>,
+    pub hidden_certificates: SortedSet<Name>,
     /// The kinds and names of the stored objects that the files lack.
     pub kept: Vec<String>,
 }
@@ -67,7 +68,7 @@ pub struct DesiredJob {
     /// Image to build before the job is submitted.
     pub build: Option<Build>,
     /// Images to build for sidecars, by name.
-    pub sidecar_builds: BTreeMap<String, Build>,
+    pub sidecar_builds: SortedMap<String, Build>,
     /// The variables and files of `job` that the file marks as secret.
     pub secrets: Vec<InlineSecret>,
     /// The job as it was read, while those values are withheld from `job`.
@@ -117,7 +118,7 @@ impl DesiredJob {
             once_per_node: false,
             local: None,
             build: None,
-            sidecar_builds: BTreeMap::new(),
+            sidecar_builds: SortedMap::new(),
             secrets: Vec::new(),
             with_values: None,
         }

@@ -1,10 +1,11 @@
 //! Properties of single-board computers, read from `/sys`, `/proc` and `/run`. A board is a machine whose device tree
 //! names a model, which excludes PCs.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use starling_sorted::SortedMap;
 
 /// The temperature at which a Raspberry Pi's firmware starts to lower the clock, in thousandths of a degree Celsius.
 const PI_THROTTLE_TEMPERATURE: u32 = 80_000;
@@ -36,16 +37,16 @@ impl Board {
     }
 
     /// The speed of each CPU by number, in thousandths of the fastest. Empty if all CPUs are alike.
-    pub fn cpu_speeds(&self) -> BTreeMap<usize, u32> {
+    pub fn cpu_speeds(&self) -> SortedMap<usize, u32> {
         let capacity = |dir: PathBuf| {
             let cpu = dir.file_name()?.to_str()?.strip_prefix("cpu")?;
             Some((cpu.parse().ok()?, number(&dir.join("cpu_capacity"))?))
         };
         let cpus = self.entries("sys/devices/system/cpu");
-        let mut speeds: BTreeMap<usize, u32> = cpus.filter_map(capacity).collect();
+        let mut speeds: SortedMap<usize, u32> = cpus.filter_map(capacity).collect();
         let fastest = speeds.values().copied().max().unwrap_or(0);
         if speeds.values().all(|capacity| *capacity == fastest) {
-            return BTreeMap::new();
+            return SortedMap::new();
         }
         for speed in speeds.values_mut() {
             *speed = speed.saturating_mul(1_000) / fastest;

@@ -1,8 +1,7 @@
 //! Volume copy policies. A request has them inside each volume string; a specification has a separate map.
 
-use std::collections::BTreeMap;
-
 use starling_api::ApiError;
+use starling_sorted::SortedMap;
 use starling_spec::CopyPolicy;
 
 use crate::from_spec_error;
@@ -10,8 +9,8 @@ use crate::from_spec_error;
 /// Removes the copy options from `volumes` and returns them by volume name, and whether one has `partition=keep`.
 pub(crate) fn from_request(
     volumes: &mut [String],
-) -> Result<(BTreeMap<String, CopyPolicy>, bool), ApiError> {
-    let (mut copies, mut any_keeps) = (BTreeMap::new(), false);
+) -> Result<(SortedMap<String, CopyPolicy>, bool), ApiError> {
+    let (mut copies, mut any_keeps) = (SortedMap::new(), false);
     for volume in volumes {
         let (rest, policy, keeps) = CopyPolicy::parse(volume).map_err(from_spec_error)?;
         any_keeps |= keeps;
@@ -26,7 +25,7 @@ pub(crate) fn from_request(
 
 /// Moves each copy policy to the first string of its volume, if there is one.
 pub(crate) fn into_request(
-    copies: &mut BTreeMap<String, CopyPolicy>,
+    copies: &mut SortedMap<String, CopyPolicy>,
     keeps: bool,
     volumes: &mut [String],
 ) {

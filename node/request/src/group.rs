@@ -1,9 +1,8 @@
 //! Converts init steps and sidecars. Each step is converted as a job of its own, so its keys mean the same.
 
-use std::collections::BTreeMap;
-
 use starling_api::{ApiError, JobRequest, Reservation, StepRequest, clipped};
 use starling_placement::Resources;
+use starling_sorted::SortedMap;
 use starling_spec::{CopyPolicy, Group, JobFile, JobSpec, SpecError, Step};
 
 use crate::{convert, copies, files, from_spec_error, request_from_spec};
@@ -155,7 +154,7 @@ fn convert_step(step: StepRequest, job: &JobSpec) -> Result<JobSpec, ApiError> {
 /// Returns the init steps and the sidecars. Takes the policies of the volumes that they mount out of `policies`.
 pub(crate) fn into_request(
     spec: &JobSpec,
-    policies: &mut BTreeMap<String, CopyPolicy>,
+    policies: &mut SortedMap<String, CopyPolicy>,
 ) -> (Vec<StepRequest>, Vec<StepRequest>) {
     let (mut init_steps, mut sidecars) = (Vec::new(), Vec::new());
     for (at, step) in spec.group.steps.iter().enumerate() {

@@ -4,13 +4,13 @@
 //! variables therefore reach the step with a prefix, which makes them inert, and get their names back only in the task's
 //! program. Arguments would be visible to every user of the node. The supervisor of a group gets them in the same way.
 
-use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
 use std::{env, fmt, fs, io};
 
 use serde::{Deserialize, Serialize};
+use starling_sorted::SortedMap;
 
 use crate::launch::GROUP_VARIABLE;
 
@@ -25,7 +25,7 @@ pub(crate) type UserIds = (u32, u32, Vec<u32>);
 /// secret, so they are kept only in the runner's memory.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct TaskContext {
-    pub(crate) variables: BTreeMap<OsString, OsString>,
+    pub(crate) variables: SortedMap<OsString, OsString>,
     /// `None` if the task has the runner's user.
     pub(crate) user: Option<UserIds>,
 }
@@ -139,6 +139,6 @@ mod tests {
         let found = TaskContext::parse(b"A=b\0PATH=/bin:/x\0=odd\0broken\0C=\0");
         let expected = [("A", "b"), ("PATH", "/bin:/x"), ("C", "")];
         let expected = expected.map(|(name, value)| (name.into(), value.into()));
-        assert_eq!(found.variables, BTreeMap::from(expected));
+        assert_eq!(found.variables, SortedMap::from(expected));
     }
 }

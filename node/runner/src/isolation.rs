@@ -3,7 +3,6 @@
 //! Device files are restricted by bind mounts in the task's own mount namespace. Unlike the device controller, that
 //! works with both versions of control groups, and it can also grant access.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::fd::AsFd;
@@ -16,6 +15,7 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::thread::{CapabilitySet, capabilities};
 use serde::{Deserialize, Serialize};
 use starling_placement::{Priority, items};
+use starling_sorted::SortedMap;
 use starling_wire::JobSpec;
 use thread_priority::{NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy};
 
@@ -46,7 +46,7 @@ pub struct Isolation {
     pub has_dynamic_port: bool,
     /// The IDs of the task's items, by named resource. The executors derive the device files from them.
     #[serde(skip)]
-    pub items: BTreeMap<String, Vec<String>>,
+    pub items: SortedMap<String, Vec<String>>,
     /// The device files of the task's items.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<PathBuf>,

@@ -1,10 +1,10 @@
 //! Reads the TCP and UDP sockets of a network namespace from `/proc`.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use starling_sorted::SortedSet;
 use starling_wire::Transport;
 
 /// The state codes of a listening TCP socket and of an unconnected UDP socket.
@@ -14,23 +14,23 @@ const UNCONNECTED: &str = "07";
 const FIRST_EPHEMERAL_PORT: u16 = 32_768;
 
 /// The listening TCP ports in a process's network namespace, excluding loopback. `None` if they cannot be read.
-pub fn tcp_ports(pid: u32) -> Option<BTreeSet<u16>> {
+pub fn tcp_ports(pid: u32) -> Option<SortedSet<u16>> {
     read(pid, "tcp", LISTENS)
 }
 
 /// Like [`tcp_ports`], for UDP. Ephemeral ports are excluded.
-pub fn udp_ports(pid: u32) -> Option<BTreeSet<u16>> {
+pub fn udp_ports(pid: u32) -> Option<SortedSet<u16>> {
     let mut ports = read(pid, "udp", UNCONNECTED)?;
     ports.retain(|port| *port < FIRST_EPHEMERAL_PORT);
     Some(ports)
 }
 
 /// The ports that [`udp_ports`] excludes.
-pub fn ephemeral_udp_ports(pid: u32) -> Option<BTreeSet<u16>> {
+pub fn ephemeral_udp_ports(pid: u32) -> Option<SortedSet<u16>> {
     Some(read(pid, "udp", UNCONNECTED)?.split_off(&FIRST_EPHEMERAL_PORT))
 }
 
-fn read(pid: u32, protocol: &str, state: &str) -> Option<BTreeSet<u16>> {
+fn read(pid: u32, protocol: &str, state: &str) -> Option<SortedSet<u16>> {
     let text = fs::read_to_string(format!("/proc/{pid}/net/{protocol}")).ok()?;
     let mut ports = parse(&text, state);
     // IPv6 may be disabled.
@@ -39,7 +39,7 @@ fn read(pid: u32, protocol: &str, state: &str) -> Option<BTreeSet<u16>> {
     Some(ports)
 }
 
-fn parse(text: &str, state: &str) -> BTreeSet<u16> {
+fn parse(text: &str, state: &str) -> SortedSet<u16> {
     let sockets = text.lines().filter_map(Socket::parse);
     let reachable =
         sockets.filter(|it| it.state == state && !it.address.ip().to_canonical().is_loopback());
@@ -47,7 +47,7 @@ fn parse(text: &str, state: &str) -> BTreeSet<u16> {
 }
 
 /// The users whose sockets in this network namespace accept TCP connections to an address.
-pub fn listeners(to: SocketAddr) -> BTreeSet<u32> {
+pub fn listeners(to: SocketAddr) -> SortedSet<u32> {
     let listeners = |file| {
         let lines = File::open(file)
             .into_iter()
@@ -73,7 +73,7 @@ pub fn listeners(to: SocketAddr) -> BTreeSet<u32> {
 }
 
 /// The users whose open sockets in this network namespace send from an address.
-pub fn senders(transport: Transport, from: SocketAddr) -> BTreeSet<u32> {
+pub fn senders(transport: Transport, from: SocketAddr) -> SortedSet<u32> {
     let text =
         ["", "6"].map(|family| fs::read_to_string(format!("/proc/self/net/{transport}{family}")));
     let sockets = text
@@ -162,7 +162,7 @@ mod tests {
             1: 00000000000000000000000001000000:0017 00000000000000000000000000000000:0000 0A 0\n\
             2: 0000000000000000FFFF00000100007F:0018 00000000000000000000000000000000:0000 0A 0\n";
         assert_eq!(parse(text, LISTENS), [0x16].into());
-        assert_eq!(parse("garbage\nmore : garbage", LISTENS), BTreeSet::new());
+        assert_eq!(parse("garbage\nmore : garbage", LISTENS), SortedSet::new());
     }
 
     #[test]

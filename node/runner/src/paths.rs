@@ -1,13 +1,13 @@
 //! The layout of the runner's directory. It is the runner's working directory, so the runner uses these relative paths
 //! directly. The daemon joins them to the directory's path.
 
-use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use starling_sorted::SortedSet;
 use starling_wire::{Epoch, JobId, TaskId};
 
 /// The socket on which the runner serves the daemon.
@@ -142,7 +142,7 @@ pub(crate) fn socket(dir: &Path, open: &File) -> PathBuf {
 }
 
 /// The placements after which the files in a directory are named.
-pub fn keys(dir: &Path) -> BTreeSet<(TaskId, Epoch)> {
+pub fn keys(dir: &Path) -> SortedSet<(TaskId, Epoch)> {
     let key = |name: &str| {
         let (task, epoch) = name.rsplit_once('-')?;
         Some((task.parse().ok()?, epoch.parse().ok()?))

@@ -1,7 +1,6 @@
 //! The mount namespace of an isolated process: its own temporary directories, a `/proc` with only its user's processes,
 //! and of the daemon's directories only the task's own.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -12,6 +11,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::umask;
+use starling_sorted::SortedMap;
 
 use crate::isolation::OMITTED;
 
@@ -37,7 +37,7 @@ pub fn enter(hidden: &[PathBuf], paths: &[PathBuf]) -> io::Result<()> {
     let covers = empty
         .map(|dir| (dir, "mode=755"))
         .chain(TEMPORARY.map(|dir| (Path::new(dir), "mode=1777")));
-    let covers: BTreeMap<PathBuf, &str> = covers
+    let covers: SortedMap<PathBuf, &str> = covers
         .filter_map(|(dir, options)| Some((dir.canonicalize().ok()?, options)))
         .collect();
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;

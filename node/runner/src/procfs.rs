@@ -1,12 +1,12 @@
 //! The few lines of `/proc` that the runner and the sensors need, parsed without a library.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _};
 use std::path::Path;
 
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
+use starling_sorted::SortedMap;
 
 /// Fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub fn kill_command(leader: u32) -> bool {
     let is_member = |process: &u32| {
         stat(*process).is_some_and(|it| [*process, it.group, it.session].contains(&leader))
     };
-    let (mut killed, mut is_permitted) = (std::collections::BTreeSet::new(), true);
+    let (mut killed, mut is_permitted) = (starling_sorted::SortedSet::new(), true);
     for _ in 0..MAX_PASSES {
         let members = pids().into_iter().filter(is_member).flat_map(Tree::of);
         let new: Vec<u32> = members.filter(|it| killed.insert(*it)).collect();
@@ -107,7 +107,7 @@ pub fn pids() -> Vec<u32> {
 #[derive(Debug)]
 pub struct Tree {
     waiting: Vec<u32>,
-    by_parent: Option<BTreeMap<u32, Vec<u32>>>,
+    by_parent: Option<SortedMap<u32, Vec<u32>>>,
 }
 
 impl Tree {
@@ -175,8 +175,8 @@ fn number(text: &str) -> Option<u32> {
     text.parse().ok()
 }
 
-fn all_by_parent() -> BTreeMap<u32, Vec<u32>> {
-    let mut found: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+fn all_by_parent() -> SortedMap<u32, Vec<u32>> {
+    let mut found: SortedMap<u32, Vec<u32>> = SortedMap::new();
     for pid in pids() {
         if let Some(stat) = stat(pid) {
             found.entry(stat.parent).or_default().push(pid);

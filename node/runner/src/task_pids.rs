@@ -1,9 +1,9 @@
 //! The main PID of each running task, for the sensors.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use starling_sorted::{SortedMap, SortedSet};
 
 use crate::runner::Key;
 
@@ -13,14 +13,14 @@ pub struct TaskPids(Arc<Mutex<Pids>>);
 
 #[derive(Debug, Default)]
 struct Pids {
-    main: BTreeMap<Key, u32>,
+    main: SortedMap<Key, u32>,
     /// The first processes of the other containers of tasks.
-    members: BTreeSet<(Key, u32)>,
+    members: SortedSet<(Key, u32)>,
 }
 
 impl TaskPids {
     /// The main PIDs of all running tasks.
-    pub fn all(&self) -> BTreeMap<Key, u32> {
+    pub fn all(&self) -> SortedMap<Key, u32> {
         self.0.lock().main.clone()
     }
 

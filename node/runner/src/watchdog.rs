@@ -2,7 +2,6 @@
 //! and at once when the runner dies. It is the same binary, started through the hidden `enter` subcommand, and lives as
 //! long as its runner. If it dies first, the runner starts another.
 
-use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -16,6 +15,7 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime,
 };
 use serde::{Deserialize, Serialize};
+use starling_sorted::SortedMap;
 
 use crate::clock::monotonic;
 use crate::protocol::{FrameReader, should_retry};
@@ -45,7 +45,7 @@ pub(crate) enum WatchdogMessage {
 
 /// The current leases, by mark.
 #[derive(Debug, Default)]
-struct Leases(BTreeMap<u64, (StartedTask, u64)>);
+struct Leases(SortedMap<u64, (StartedTask, u64)>);
 
 impl Leases {
     fn apply(&mut self, message: WatchdogMessage) {

@@ -3,6 +3,8 @@
 //! A span with one neighbour measures that pair directly. Otherwise the difference from the prediction is divided among
 //! the neighbours in proportion to their share of the span and to the uncertainty of their cells, as in a Kalman filter.
 
+use starling_sorted::Order as _;
+
 use super::colocation::{Colocation, MAX_CORRECTED};
 use super::learned::Learned;
 use super::pairs::{MAX_PAIRS, Pair, PlatformId};
@@ -106,7 +108,7 @@ impl Learned {
                 && gain(part) <= MAX_GAIN
                 && !(is_settled && agrees)
         });
-        parts.sort_by(|a, b| (b.weight * gain(b)).total_cmp(&(a.weight * gain(a))));
+        parts.order_by(|a, b| (b.weight * gain(b)).total_cmp(&(a.weight * gain(a))));
         let values = parts.iter().take(MAX_RECORDED);
         Attribution {
             values: values

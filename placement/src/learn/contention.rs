@@ -8,10 +8,10 @@
 //! usually sensitive to others. A class's cells share an offset, because their baseline run time is itself an estimate
 //! on a cluster that is never idle.
 
-use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use nalgebra::{SMatrix, SVector};
+use starling_sorted::SortedMap;
 
 use super::prior::PRIOR_SENSITIVITY;
 use crate::classes::{CellEstimate, ClassId};
@@ -218,7 +218,7 @@ impl Default for Population {
 /// Contention measurements and profiles of all classes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ContentionModel {
-    rows: BTreeMap<ClassId, Row>,
+    rows: SortedMap<ClassId, Row>,
     population: Population,
     used: u64,
 }

@@ -1,7 +1,8 @@
 //! The learned model behind [`Classes`].
 
-use std::collections::BTreeMap;
 use std::sync::OnceLock;
+
+use starling_sorted::{Order as _, SortedMap};
 
 use super::colocation::Colocation;
 use super::contention::{ContentionModel, Profile, Sensed, dominant_resource_and_level};
@@ -62,7 +63,7 @@ impl Column<'_> {
 
 #[derive(Clone, Debug, Default)]
 struct Row {
-    cells: BTreeMap<usize, CellEstimate>,
+    cells: SortedMap<usize, CellEstimate>,
     /// Computed on first use.
     expected: OnceLock<Expected>,
     used: u64,
@@ -116,7 +117,7 @@ impl Row {
             weight: cell.count,
         });
         let mut seen: Vec<Seen> = cells.collect();
-        seen.sort_by(|a, b| b.weight.total_cmp(&a.weight).then(a.column.cmp(&b.column)));
+        seen.order_by(|a, b| b.weight.total_cmp(&a.weight).then(a.column.cmp(&b.column)));
         seen
     }
 }
@@ -129,14 +130,14 @@ impl Row {
 /// predictions regardless of when queries occur, and a node that places nothing never runs a fit.
 #[derive(Debug, Default)]
 pub struct Learned {
-    rows: BTreeMap<ClassId, Row>,
+    rows: SortedMap<ClassId, Row>,
     /// Column index and number of cells of each platform.
-    columns: BTreeMap<String, (usize, usize)>,
+    columns: SortedMap<String, (usize, usize)>,
     common: Common,
     contention_model: ContentionModel,
     pairs: PairModel,
     /// The factor by which a noisy class slows a service through its wait for a CPU, by those two classes.
-    stalls: BTreeMap<(ClassId, ClassId), f64>,
+    stalls: SortedMap<(ClassId, ClassId), f64>,
     used: u64,
     /// Number of cell changes since the last snapshot. `cells_at_refit` is the number of cells in that snapshot.
     changed: usize,
@@ -305,7 +306,7 @@ impl Learned {
                 .columns
                 .iter()
                 .map(|(name, (at, _))| (PlatformId::of(name), *at));
-            let columns: BTreeMap<PlatformId, usize> = columns.collect();
+            let columns: SortedMap<PlatformId, usize> = columns.collect();
             let pairs = self.pairs.fit(class, |platform| {
                 Some(times.get(*columns.get(&platform)?)?.mean)
             });

@@ -1,5 +1,7 @@
 //! The row-wise model of a matrix.
 
+use starling_sorted::Order as _;
+
 use super::features::Features;
 use super::floor::Floor;
 use super::matrix::Matrix;
@@ -131,7 +133,7 @@ fn greatest(values: &[usize], limit: usize, least: usize) -> Vec<usize> {
     let mut order: Vec<usize> = (0..values.len())
         .filter(|at| values[*at] >= least)
         .collect();
-    order.sort_by_key(|at| (std::cmp::Reverse(values[*at]), *at));
+    order.order_by_key(|at| (std::cmp::Reverse(values[*at]), *at));
     order.truncate(limit);
     order.sort_unstable();
     order
@@ -275,7 +277,7 @@ impl Model {
             .zip(shares)
             .filter(|(_, share)| *share > 0.01)
             .collect();
-        neighbours.sort_by(|a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
+        neighbours.order_by(|a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
         (estimates, neighbours)
     }
 }

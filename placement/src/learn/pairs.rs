@@ -11,8 +11,9 @@ mod effects;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+
+use starling_sorted::{Order as _, SortedMap};
 
 use super::contention::ContentionModel;
 use super::model::Estimate;
@@ -335,7 +336,7 @@ pub(super) struct PairEstimate {
 /// first query after it.
 #[derive(Debug, Default)]
 pub(super) struct PairModel {
-    rows: BTreeMap<ClassId, Row>,
+    rows: SortedMap<ClassId, Row>,
     used: u64,
     snapshot: Vec<(ClassId, Row)>,
     resources: ContentionModel,
@@ -349,7 +350,7 @@ impl PairModel {
     pub(super) fn set(&mut self, class: ClassId, mut cells: Vec<PairCell>) -> Option<ClassId> {
         cells.retain(PairCell::is_usable);
         cells.truncate(MAX_PAIRS);
-        cells.sort_by_key(|cell| cell.pair);
+        cells.order_by_key(|cell| cell.pair);
         cells.dedup_by_key(|cell| cell.pair);
         self.rows.remove(&class);
         if cells.is_empty() {

@@ -1,6 +1,7 @@
 //! Model selection by cross-validation.
 
 use nalgebra::DMatrix;
+use starling_sorted::Order as _;
 
 use super::EIGHTY;
 use super::features::Kernel;
@@ -271,7 +272,7 @@ impl Search<'_> {
                 self.scored.push(scored);
             }
         }
-        self.scored.sort_by(|a, b| a.loss.total_cmp(&b.loss));
+        self.scored.order_by(|a, b| a.loss.total_cmp(&b.loss));
     }
 
     fn best(&self) -> Option<Variant> {
@@ -312,7 +313,7 @@ fn trials(matrix: &Matrix, folds: &[Fold], limit: usize) -> Vec<Trial> {
             let salt = ((row as u64) << 20) ^ ((shown as u64) << 50);
             let salt = salt ^ (((turn / SHOWN.len()) as u64) << 56);
             let mut order = cells.clone();
-            order.sort_by_key(|cell| splitmix64(salt ^ cell.0 as u64));
+            order.order_by_key(|cell| splitmix64(salt ^ cell.0 as u64));
             let seen = order[..shown].iter().map(|(column, log, weight)| Seen {
                 column: *column,
                 log: *log,
@@ -504,7 +505,7 @@ fn calibrate(
             far.push((estimate.mean - truth).abs() / libm::sqrt(estimate.variance));
         }
     }
-    far.sort_by(f64::total_cmp);
+    far.order_by(f64::total_cmp);
     let off = far.get(far.len() * 4 / 5).map_or(1.0, |far| {
         (interval_factor(rows) * far / EIGHTY).clamp(0.5, 2.5)
     });

@@ -1,7 +1,7 @@
 //! Finds the neighbours that make a service wait for a CPU. As in CPI2 (Zhang et al., EuroSys 2013), a neighbour is
 //! blamed only if its activity repeatedly coincides with the stalls.
 
-use std::collections::BTreeMap;
+use starling_sorted::SortedMap;
 
 use crate::classes::ClassId;
 
@@ -43,7 +43,7 @@ impl Tally {
 pub struct Stalls {
     all: Tally,
     /// The periods in which each class was active.
-    beside: BTreeMap<ClassId, Tally>,
+    beside: SortedMap<ClassId, Tally>,
 }
 
 impl Stalls {

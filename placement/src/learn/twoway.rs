@@ -1,6 +1,6 @@
 //! A model of a matrix by both rows and columns.
 
-use std::collections::BTreeMap;
+use starling_sorted::SortedMap;
 
 use super::features::Features;
 use super::matrix::Matrix;
@@ -79,12 +79,12 @@ impl TwoWay {
 
     /// Predicts cells, given as row and column. Use `None` for a row or column that is not in the matrix.
     pub fn predict(&self, cells: &[(Option<usize>, Option<usize>)]) -> Vec<Prediction> {
-        let mut rows: BTreeMap<Option<usize>, Vec<usize>> = BTreeMap::new();
+        let mut rows: SortedMap<Option<usize>, Vec<usize>> = SortedMap::new();
         for (at, (row, _)) in cells.iter().enumerate() {
             rows.entry(*row).or_default().push(at);
         }
         let mut found: Vec<Option<Prediction>> = vec![None; cells.len()];
-        let mut columns: BTreeMap<usize, Vec<(usize, usize, f64)>> = BTreeMap::new();
+        let mut columns: SortedMap<usize, Vec<(usize, usize, f64)>> = SortedMap::new();
         for (row, group) in rows {
             let seen = row.map_or_else(Vec::new, |row| seen(&self.matrix, row));
             let beyond = self.matrix.columns();

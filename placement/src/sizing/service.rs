@@ -4,8 +4,10 @@ mod knee;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
+
+use starling_sorted::SortedMap;
 
 use super::QUIET;
 
@@ -189,7 +191,7 @@ pub struct ServiceController {
     /// The cores that the tasks use without requests. It fades while there is no idle period.
     idle_use: f64,
     /// The last three periods of each task.
-    recent: BTreeMap<u32, VecDeque<Activity>>,
+    recent: SortedMap<u32, VecDeque<Activity>>,
     window: Window,
     streak: Option<Streak>,
     has_judged: bool,
@@ -223,7 +225,7 @@ impl ServiceController {
             work: done * tuning.cost.unwrap_or(0.0),
             done,
             idle_use: 0.0,
-            recent: BTreeMap::new(),
+            recent: SortedMap::new(),
             window: Window::default(),
             streak: None,
             has_judged: false,

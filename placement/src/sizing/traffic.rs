@@ -1,9 +1,9 @@
 //! The requests that a task has received.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use starling_sorted::SortedMap;
 
 /// Number of buckets in which a latency doubles. Neighbouring buckets differ by 9%.
 const BUCKETS_PER_DOUBLING: f64 = 8.0;
@@ -86,7 +86,7 @@ impl RequestCounts {
 /// A histogram of latencies from 1 microsecond to an hour.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Latencies(BTreeMap<u8, u32>);
+pub struct Latencies(SortedMap<u8, u32>);
 
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // Casts from floats saturate.
 impl Latencies {

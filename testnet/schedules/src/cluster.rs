@@ -1,6 +1,5 @@
 //! A cluster of admins and workers, and its faults.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,6 +12,7 @@ use rand_chacha::ChaCha12Rng;
 use starling_engine::Command;
 use starling_engine::trust::TrustCommand;
 use starling_sim::sim::{Options, World};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::trust::Action;
 use starling_wire::{JobSpec, NodeId, Restart, Time};
 use tempfile::TempDir;
@@ -46,9 +46,9 @@ pub struct Cluster<P> {
     pub worker: NodeId,
     pub workers: Vec<NodeId>,
     /// The nodes that never start again.
-    lost: BTreeSet<NodeId>,
+    lost: SortedSet<NodeId>,
     rng: ChaCha12Rng,
-    daemons: BTreeMap<NodeId, Daemon<P>>,
+    daemons: SortedMap<NodeId, Daemon<P>>,
     network: Arc<Mutex<Network>>,
     start: Box<dyn Fn(Node) -> P>,
     dir: TempDir,
@@ -100,9 +100,9 @@ impl<P: Protocol> Cluster<P> {
             admins,
             worker: *workers.last().unwrap(),
             workers,
-            lost: BTreeSet::new(),
+            lost: SortedSet::new(),
             rng,
-            daemons: BTreeMap::new(),
+            daemons: SortedMap::new(),
             network: Arc::default(),
             start: Box::new(start),
             dir,

@@ -1,6 +1,6 @@
 //! The in-memory network. Bytes arrive in the next tick. A partition stalls a stream until it heals or the link times out.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use futures::{AsyncRead, AsyncWrite};
 use starling_net::{CallIo, CallStream, IncomingCall, NetError, call_over};
 use starling_peer::Peers;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::NodeId;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
@@ -97,9 +98,9 @@ impl AsyncWrite for End {
 #[derive(Default)]
 pub(crate) struct Network {
     /// The runtime and the incoming calls of each running daemon.
-    pub(crate) listeners: BTreeMap<NodeId, (Handle, mpsc::Sender<IncomingCall>)>,
-    pub(crate) partitioned: BTreeSet<(NodeId, NodeId)>,
-    pub(crate) unplugged: BTreeSet<NodeId>,
+    pub(crate) listeners: SortedMap<NodeId, (Handle, mpsc::Sender<IncomingCall>)>,
+    pub(crate) partitioned: SortedSet<(NodeId, NodeId)>,
+    pub(crate) unplugged: SortedSet<NodeId>,
     pipes: Vec<(NodeId, NodeId, SharedPipe)>,
 }
 

@@ -2,12 +2,12 @@
 //! Every policy then gets the same ones (common random numbers), whether it is the production engine in virtual time
 //! ([`crate::sim`]) or a rival policy in a queueing model.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_engine::Config;
 use starling_placement::{Amounts, Resources};
+use starling_sorted::SortedMap;
 pub use starling_wire::job::{Partition, Reconcile, Restart};
 use starling_wire::{JobSpec, Sharing};
 
@@ -81,7 +81,7 @@ pub struct SharingSettings {
     /// Scheduled drains.
     pub drains: Vec<Drain>,
     /// The options of single jobs, by their index in [`Case::jobs`].
-    pub jobs: BTreeMap<u32, JobOptions>,
+    pub jobs: SortedMap<u32, JobOptions>,
     /// The options of all other jobs.
     pub other_jobs: JobOptions,
 }

@@ -1,6 +1,5 @@
 //! A progress bar over many runs.
 
-use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,6 +7,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use parking_lot::{Mutex, MutexGuard};
+use starling_sorted::SortedMap;
 
 /// Seconds until the first progress line if there is no terminal. The interval then doubles, up to a minute.
 const FIRST_LINE_DELAY: u64 = 10;
@@ -28,7 +28,7 @@ pub struct Progress {
 #[derive(Debug, Default)]
 struct Parts {
     done: u64,
-    shares: BTreeMap<usize, f64>,
+    shares: SortedMap<usize, f64>,
 }
 
 impl Progress {

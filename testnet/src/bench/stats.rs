@@ -1,5 +1,7 @@
 //! Order statistics of small samples.
 
+use starling_sorted::Order as _;
+
 /// A sorted sample.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sample(Vec<f64>);
@@ -10,7 +12,7 @@ impl FromIterator<f64> for Sample {
             .into_iter()
             .filter(|value| value.is_finite())
             .collect();
-        values.sort_by(f64::total_cmp);
+        values.order_by(f64::total_cmp);
         Self(values)
     }
 }

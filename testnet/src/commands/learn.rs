@@ -1,11 +1,11 @@
 //! `learn`: predicts from a few measurements and evaluates the predictions.
 
-use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand, ValueEnum};
+use starling_sorted::SortedMap;
 use starling_testnet::learn::{eval, files, live, predict};
 use starling_testnet::report::progress::Progress;
 
@@ -153,8 +153,8 @@ fn measure(args: &Live) -> ExitCode {
 }
 
 /// Returns the best queried column of each class.
-fn best(all: &[predict::Predicted], kind: Kind) -> BTreeMap<&str, &str> {
-    let mut best: BTreeMap<&str, &predict::Predicted> = BTreeMap::new();
+fn best(all: &[predict::Predicted], kind: Kind) -> SortedMap<&str, &str> {
+    let mut best: SortedMap<&str, &predict::Predicted> = SortedMap::new();
     for one in all {
         let better = best.get(one.class.as_str()).is_none_or(|other| match kind {
             Kind::Time => one.prediction < other.prediction,

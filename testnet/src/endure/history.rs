@@ -1,6 +1,5 @@
 //! Plays histories. A seed fixes the faults and the commands, but not their timing.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -11,6 +10,7 @@ use clap::ValueEnum as _;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha12Rng;
 use serde::Serialize;
+use starling_sorted::SortedSet;
 use tokio::process::Command;
 use tokio::time::sleep;
 
@@ -68,7 +68,7 @@ struct History {
     lab: Lab,
     rng: ChaCha12Rng,
     periods: Vec<Period>,
-    wiped_rows: BTreeSet<usize>,
+    wiped_rows: SortedSet<usize>,
     report: Report,
 }
 
@@ -108,7 +108,7 @@ pub(super) async fn play_all(
             lab,
             rng,
             periods: Vec::new(),
-            wiped_rows: BTreeSet::new(),
+            wiped_rows: SortedSet::new(),
             report: Report {
                 seed,
                 nodes,

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::Duration;
 
+use starling_sorted::{SortedMap, SortedSet};
+
 use super::app::{ROWS, instances, journal, true_time};
 use super::faults::Fault;
 use super::lab::{Access, Lab};
@@ -92,7 +94,7 @@ pub(super) async fn present(access: &Access, model: &Model) -> Violations {
     }
     let done = journal(&access.root, "done", "batch");
     for version in &model.batches {
-        let tasks: BTreeSet<_> = done
+        let tasks: SortedSet<_> = done
             .iter()
             .filter(|it| it[1] == i64::from(*version))
             .map(|it| it[2])
@@ -138,8 +140,8 @@ async fn schedules(access: &Access, listed: Option<&BTreeSet<String>>) -> Vec<u3
 }
 
 /// The writes that each process has lost, if they span more than [`MAX_LOSS`].
-fn long_losses<'a>(writes: &'a [Write], rows: &BTreeSet<usize>) -> Vec<Vec<&'a Write>> {
-    let mut lost: BTreeMap<_, Vec<_>> = BTreeMap::new();
+fn long_losses<'a>(writes: &'a [Write], rows: &SortedSet<usize>) -> Vec<Vec<&'a Write>> {
+    let mut lost: SortedMap<_, Vec<_>> = SortedMap::new();
     for write in writes.iter().filter(|it| !rows.contains(&it.number)) {
         lost.entry(&write.by).or_default().push(write);
     }
@@ -148,12 +150,12 @@ fn long_losses<'a>(writes: &'a [Write], rows: &BTreeSet<usize>) -> Vec<Vec<&'a W
         .collect()
 }
 
-fn numbers(text: &str) -> BTreeSet<usize> {
+fn numbers(text: &str) -> SortedSet<usize> {
     text.split_whitespace().flat_map(str::parse).collect()
 }
 
 /// The rows in the volumes of a machine whose names have this prefix.
-fn stored_rows(machine: &Machine, prefix: &str) -> BTreeSet<usize> {
+fn stored_rows(machine: &Machine, prefix: &str) -> SortedSet<usize> {
     let volumes = fs::read_dir(machine.dir().join("volumes"))
         .into_iter()
         .flatten()
@@ -166,7 +168,7 @@ fn stored_rows(machine: &Machine, prefix: &str) -> BTreeSet<usize> {
 }
 
 /// The rows that a node has set aside, provided that `status` reports them.
-pub(super) async fn reported_rows(lab: &Lab, at: usize) -> BTreeSet<usize> {
+pub(super) async fn reported_rows(lab: &Lab, at: usize) -> SortedSet<usize> {
     let mut rows = stored_rows(&lab.machines[at], "data.");
     if !rows.is_empty()
         && !problems(&lab.access, at)
@@ -181,7 +183,7 @@ pub(super) async fn reported_rows(lab: &Lab, at: usize) -> BTreeSet<usize> {
 
 /// Compares the database and the nodes' disks with the acknowledged writes. `wiped` has the [`reported_rows`] of the
 /// disks that the history has erased.
-pub(super) async fn data(lab: &Lab, writes: &[Write], wiped: &BTreeSet<usize>) -> Violations {
+pub(super) async fn data(lab: &Lab, writes: &[Write], wiped: &SortedSet<usize>) -> Violations {
     let Some(rows) = lab.access.get(0, "db", "/all", 5).await else {
         return [(
             "unreadable".into(),
@@ -189,7 +191,7 @@ pub(super) async fn data(lab: &Lab, writes: &[Write], wiped: &BTreeSet<usize>) -
         )]
         .into();
     };
-    let on_disks: BTreeSet<_> = lab
+    let on_disks: SortedSet<_> = lab
         .machines
         .iter()
         .flat_map(|it| stored_rows(it, ""))

@@ -1,9 +1,9 @@
 //! The clients that run throughout a history: a writer, and a comparison of `status` with the running processes.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use starling_sorted::SortedMap;
 use tokio::time::sleep;
 
 use super::app::instances;
@@ -58,7 +58,7 @@ fn down(user: &User) -> Vec<&'static str> {
 
 /// Checks that `status` succeeds on no node while a service is down.
 pub(super) async fn watch_status(user: &User, violations: &mut Violations) -> Infallible {
-    let (mut since, mut node) = (BTreeMap::new(), 0);
+    let (mut since, mut node) = (SortedMap::new(), 0);
     loop {
         sleep(Duration::from_secs(1)).await;
         since = down(user)

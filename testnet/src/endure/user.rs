@@ -2,13 +2,13 @@
 //! states of its job, and any other adds to them.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::Duration;
 
 use rand::RngExt as _;
 use rand_chacha::ChaCha12Rng;
 use serde_json::json;
+use starling_sorted::{SortedMap, SortedSet};
 use tokio::time::sleep;
 
 use super::app::true_time;
@@ -31,7 +31,7 @@ pub(super) struct State {
 
 #[derive(Clone, Default)]
 pub(super) struct Model {
-    pub(super) jobs: BTreeMap<&'static str, BTreeSet<State>>,
+    pub(super) jobs: SortedMap<&'static str, SortedSet<State>>,
     /// The versions of the acknowledged batch jobs.
     pub(super) batches: Vec<u32>,
     /// The periods in which the schedule was certainly active, in seconds since 1970.

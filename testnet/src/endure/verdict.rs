@@ -1,10 +1,10 @@
 //! Compares the results of acknowledged jobs with their expected exit codes.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
 use starling_api::{Client, Event, EventKind, JobSummary};
+use starling_sorted::SortedMap;
 
 use crate::bench::error::BenchError;
 
@@ -23,8 +23,8 @@ pub(super) struct Job {
 /// Number of completion events per job and per task.
 #[derive(Debug, Default)]
 pub(super) struct Completions {
-    jobs: BTreeMap<String, u32>,
-    tasks: BTreeMap<String, u32>,
+    jobs: SortedMap<String, u32>,
+    tasks: SortedMap<String, u32>,
     missed: u32,
     /// Whether the event stream closed early.
     pub(super) cut_short: bool,
@@ -71,7 +71,7 @@ impl Verdict {
         let began = Instant::now();
         let known = loop {
             let known = client.jobs().await?.items;
-            let known: BTreeMap<String, JobSummary> =
+            let known: SortedMap<String, JobSummary> =
                 known.into_iter().map(|job| (job.id.clone(), job)).collect();
             let is_finished = |job: &Job| known.get(&job.id).is_some_and(|job| job.state.is_over());
             if jobs.iter().all(is_finished) || began.elapsed() > timeout {

@@ -1,7 +1,8 @@
 //! Loads the evaluation data sets, in the log domain.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+
+use starling_sorted::{SortedMap, SortedSet};
 
 use super::files::{FileError, Line, Sheet};
 
@@ -28,7 +29,7 @@ impl Grid {
     }
 
     /// The distinct families.
-    pub(super) fn families(&self) -> BTreeSet<&str> {
+    pub(super) fn families(&self) -> SortedSet<&str> {
         self.families.iter().map(String::as_str).collect()
     }
 }
@@ -36,10 +37,10 @@ impl Grid {
 type Key = (String, String);
 
 fn grid(name: &'static str, cells: Vec<(Key, String, f64)>, complete: bool) -> Grid {
-    let rows: BTreeSet<&Key> = cells.iter().map(|cell| &cell.0).collect();
-    let columns: BTreeSet<&String> = cells.iter().map(|cell| &cell.1).collect();
-    let rows: BTreeMap<&Key, usize> = rows.into_iter().zip(0..).collect();
-    let columns: BTreeMap<&String, usize> = columns.into_iter().zip(0..).collect();
+    let rows: SortedSet<&Key> = cells.iter().map(|cell| &cell.0).collect();
+    let columns: SortedSet<&String> = cells.iter().map(|cell| &cell.1).collect();
+    let rows: SortedMap<&Key, usize> = rows.into_iter().zip(0..).collect();
+    let columns: SortedMap<&String, usize> = columns.into_iter().zip(0..).collect();
     let mut all = vec![vec![None; columns.len()]; rows.len()];
     for (row, column, log) in &cells {
         all[rows[row]][columns[column]] = Some(*log);
@@ -182,9 +183,9 @@ fn key(line: &Line<'_>, family: usize, job: usize) -> Key {
     (line.text(family).to_owned(), line.text(job).to_owned())
 }
 
-fn square(name: &'static str, pairs: &[Pair]) -> (Grid, BTreeMap<Key, usize>) {
-    let jobs: BTreeSet<&Key> = pairs.iter().flat_map(|pair| &pair.jobs).collect();
-    let places: BTreeMap<Key, usize> = jobs.into_iter().cloned().zip(0..).collect();
+fn square(name: &'static str, pairs: &[Pair]) -> (Grid, SortedMap<Key, usize>) {
+    let jobs: SortedSet<&Key> = pairs.iter().flat_map(|pair| &pair.jobs).collect();
+    let places: SortedMap<Key, usize> = jobs.into_iter().cloned().zip(0..).collect();
     let mut cells = vec![vec![None; places.len()]; places.len()];
     for pair in pairs
         .iter()

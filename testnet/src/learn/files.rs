@@ -1,7 +1,8 @@
 //! Reads measurements, queries and features from CSV files.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+
+use starling_sorted::{SortedMap, SortedSet};
 
 /// An invalid input file. Lines and columns are numbered from 1.
 #[derive(Debug, thiserror::Error)]
@@ -235,7 +236,7 @@ pub fn questions(path: &Path) -> Result<Vec<(String, String)>, FileError> {
 /// # Errors
 ///
 /// Fails if the file cannot be read, has no classes, or contains a value that is not a number.
-pub fn features(path: &Path) -> Result<BTreeMap<String, Vec<f64>>, FileError> {
+pub fn features(path: &Path) -> Result<SortedMap<String, Vec<f64>>, FileError> {
     let sheet = Sheet::read(path)?;
     let class = sheet.column("class")?;
     let number = |line: &Line<'_>, at: usize| {
@@ -248,13 +249,13 @@ pub fn features(path: &Path) -> Result<BTreeMap<String, Vec<f64>>, FileError> {
         }
         Ok(value)
     };
-    let mut all = BTreeMap::new();
+    let mut all = SortedMap::new();
     if let (3, Some(name), Some(value)) = (
         sheet.header.len(),
         sheet.find("feature"),
         sheet.find("value"),
     ) {
-        let names: BTreeSet<&str> = sheet.lines().map(|line| line.text(name)).collect();
+        let names: SortedSet<&str> = sheet.lines().map(|line| line.text(name)).collect();
         for line in sheet.lines() {
             let row = all.entry(line.name(class)?.to_owned());
             let row: &mut Vec<f64> = row.or_insert_with(|| vec![f64::NAN; names.len()]);

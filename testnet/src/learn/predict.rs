@@ -1,9 +1,8 @@
 //! Predictions for user-supplied measurements.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::Serialize;
 use starling_placement::learn::{EIGHTY, Effort, Features, Matrix, Origin, TwoWay};
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 
 use super::files::Measured;
 
@@ -47,11 +46,11 @@ const fn named(origin: Origin) -> &'static str {
 pub fn predict(
     measured: &[Measured],
     questions: &[(String, String)],
-    features: &BTreeMap<String, Vec<f64>>,
+    features: &SortedMap<String, Vec<f64>>,
 ) -> Vec<Predicted> {
     // Sort, so that the result does not depend on the order of the input lines.
     let mut measured: Vec<&Measured> = measured.iter().collect();
-    measured.sort_by(|a, b| {
+    measured.order_by(|a, b| {
         let names = (&a.class, &a.column).cmp(&(&b.class, &b.column));
         names
             .then(a.value.total_cmp(&b.value))
@@ -63,7 +62,7 @@ pub fn predict(
     let cells = measured
         .iter()
         .map(|m| (m.class.as_str(), m.column.as_str()));
-    let (mut classes, mut columns) = (BTreeSet::new(), BTreeSet::new());
+    let (mut classes, mut columns) = (SortedSet::new(), SortedSet::new());
     for (class, column) in cells.chain(of_questions) {
         classes.insert(class);
         columns.insert(column);

@@ -2,6 +2,7 @@
 //! soft-impute.
 
 use nalgebra::{DMatrix, Matrix2, Vector2};
+use starling_sorted::Order as _;
 
 use super::rng::Random;
 
@@ -90,7 +91,7 @@ pub(super) fn nearest(cells: &Cells, additive: &Additive, seen: &[(usize, f64)])
         });
         near.push((apart.sum(), here - mean, row));
     }
-    near.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.2.cmp(&b.2)));
+    near.order_by(|a, b| a.0.total_cmp(&b.0).then(a.2.cmp(&b.2)));
     near.truncate(5);
     let mut predicted = additive.row(seen);
     for (column, predicted) in predicted.iter_mut().enumerate() {

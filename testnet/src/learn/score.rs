@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 use starling_placement::learn::EIGHTY;
+use starling_sorted::Order as _;
 
 use super::rng::Random;
 
@@ -114,7 +115,7 @@ impl Tally {
         if self.errors.is_empty() {
             return None;
         }
-        self.errors.sort_by(f64::total_cmp);
+        self.errors.order_by(f64::total_cmp);
         let limit = libm::log(SLOW);
         let mut table = [[0_usize; 2]; 2];
         for (predicted, truth) in &self.least {
@@ -139,7 +140,7 @@ impl Tally {
 /// The probability that a pair which is too slow is predicted to be slower than a pair which is not.
 #[allow(clippy::cast_precision_loss)]
 fn auc(pairs: &mut [(f64, f64)], limit: f64) -> Option<f64> {
-    pairs.sort_by(|a, b| a.0.total_cmp(&b.0));
+    pairs.order_by(|a, b| a.0.total_cmp(&b.0));
     let slow = pairs.iter().filter(|pair| pair.1 < limit).count();
     let calm = pairs.len() - slow;
     if slow == 0 || calm == 0 {

@@ -1,10 +1,11 @@
 //! Reconstructs the outcome of a case from the events that real daemons stored.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_api::{Event, EventKind};
 use starling_sim::sim::outages::{Outages, Services, Time};
+use starling_sorted::{SortedMap, SortedSet};
 
 use crate::case::{Case, FaultKind};
 use crate::outcome::{Messages, Moment, Outcome, Replicas, TaskFate};
@@ -34,7 +35,7 @@ pub struct Account<'a> {
     /// Name of the node that represents each machine.
     pub names: &'a [String],
     /// Index in the case of each accepted job, by job ID.
-    pub jobs: &'a BTreeMap<String, u32>,
+    pub jobs: &'a SortedMap<String, u32>,
     /// Start of the run, in milliseconds since the Unix epoch.
     pub began_at_ms: u64,
 }
@@ -57,10 +58,10 @@ struct Replay<'a> {
     first: Vec<usize>,
     tasks: Vec<TaskFate>,
     /// Machine and start time of each running instance of each task.
-    instances: BTreeMap<Key, BTreeMap<u32, Duration>>,
+    instances: SortedMap<Key, SortedMap<u32, Duration>>,
     /// The interval in which two instances of a task ran.
-    doubles: BTreeMap<Key, (Duration, Duration)>,
-    up: BTreeSet<u32>,
+    doubles: SortedMap<Key, (Duration, Duration)>,
+    up: SortedSet<u32>,
     outages: Outages,
     services: Services,
     course: Vec<Moment>,
@@ -196,8 +197,8 @@ impl<'a> Replay<'a> {
             case,
             first,
             tasks,
-            instances: BTreeMap::new(),
-            doubles: BTreeMap::new(),
+            instances: SortedMap::new(),
+            doubles: SortedMap::new(),
             up: (0..).take(case.machines.len()).collect(),
             outages: Outages::default(),
             services,
@@ -240,7 +241,7 @@ impl<'a> Replay<'a> {
                     .instances
                     .get(&task)
                     .into_iter()
-                    .flat_map(BTreeMap::keys);
+                    .flat_map(SortedMap::keys);
                 let others: Vec<u32> = others.copied().filter(|other| *other != machine).collect();
                 for other in others {
                     self.remove_instance(task, other, at);
@@ -285,7 +286,7 @@ impl<'a> Replay<'a> {
         if !succeeded {
             return self.remove_instance(task, machine, at);
         }
-        let instances = instances.into_iter().flat_map(BTreeMap::keys);
+        let instances = instances.into_iter().flat_map(SortedMap::keys);
         let instances: Vec<u32> = instances.copied().collect();
         for copy in instances {
             self.remove_instance(task, copy, at);
@@ -404,7 +405,7 @@ machines = [1]
         let scenario = crate::scenario::parse(SCENARIO, "x", std::path::Path::new("")).unwrap();
         let mut case = scenario.case(1).unwrap();
         case.faults.clear();
-        let jobs = BTreeMap::from([("j".to_owned(), 0)]);
+        let jobs = SortedMap::from([("j".to_owned(), 0)]);
         let account = Account {
             case: &case,
             names: &["a".to_owned(), "b".to_owned()],
@@ -431,7 +432,7 @@ machines = [1]
         let scenario = crate::scenario::parse(SCENARIO, "x", std::path::Path::new("")).unwrap();
         let mut case = scenario.case(1).unwrap();
         case.jobs[0].at = Duration::ZERO;
-        let jobs = BTreeMap::from([("j".to_owned(), 0)]);
+        let jobs = SortedMap::from([("j".to_owned(), 0)]);
         let account = Account {
             case: &case,
             names: &["a".to_owned(), "b".to_owned()],
@@ -467,7 +468,7 @@ machines = [1]
             (fate.started, fate.ended, fate.starts),
             (Some(millis(12_000)), Some(millis(14_000)), 2)
         );
-        let ups: BTreeSet<u32> = outcome.course.iter().map(|moment| moment.up).collect();
+        let ups: SortedSet<u32> = outcome.course.iter().map(|moment| moment.up).collect();
         assert_eq!(ups, [1, 2].into());
 
         let failed = BTreeSet::from(["j.0".to_owned()]);

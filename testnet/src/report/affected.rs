@@ -1,9 +1,9 @@
 //! The jobs of a snapshot that a run affected.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use serde::Serialize;
+use starling_sorted::SortedMap;
 
 use super::stats::number;
 use super::table::printable;
@@ -28,7 +28,7 @@ impl Run {
         finished: Finished,
         names: impl Iterator<Item = &'a str>,
     ) -> Self {
-        let mut starts: BTreeMap<u32, u32> = BTreeMap::new();
+        let mut starts: SortedMap<u32, u32> = SortedMap::new();
         for task in &finished.outcome.tasks {
             *starts.entry(task.job).or_default() += task.starts;
         }
@@ -55,7 +55,7 @@ impl Report {
         let mut text = String::new();
         for policy in &self.policies {
             let runs = Vec::from_iter(policy.runs.iter().flat_map(|it| &it.measures.affected));
-            let mut jobs: BTreeMap<&str, (usize, u32, f64)> = BTreeMap::new();
+            let mut jobs: SortedMap<&str, (usize, u32, f64)> = SortedMap::new();
             for job in runs.iter().copied().flatten() {
                 let (seeds, starts, down) = jobs.entry(&job.job).or_default();
                 (*seeds, *starts, *down) =

@@ -126,13 +126,14 @@ pub(super) fn key(policy: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+
+    use starling_sorted::SortedSet;
 
     use super::*;
 
     #[test]
     fn every_policy_has_its_own_colour() {
-        let mut all: BTreeSet<_> = (0..100).map(|policy| hex(color(policy))).collect();
+        let mut all: SortedSet<_> = (0..100).map(|policy| hex(color(policy))).collect();
         all.extend([AXIS, GRID, MARK].map(hex));
         assert_eq!(all.len(), 103);
         let style = style(9);

@@ -1,9 +1,9 @@
 //! Computes the measures of a case's outcome.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::ser::{Serialize, SerializeMap, Serializer};
+use starling_sorted::{Order as _, SortedMap};
 
 use super::affected::Affected;
 use super::load;
@@ -16,7 +16,7 @@ use crate::outcome::{Outcome, Replicas, TaskFate};
 /// when no task finished, is absent.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Measures {
-    values: BTreeMap<&'static str, f64>,
+    values: SortedMap<&'static str, f64>,
     /// Empty if the run has no services, or its policy does not track them.
     pub(super) replicas: Replicas,
     /// `None` unless the run began in a snapshot.
@@ -42,7 +42,7 @@ impl Measures {
 
     /// Sets the mean, p50, p90, p99 and maximum of a distribution, as far as `names` reaches.
     fn spread(&mut self, names: &[&'static str], values: &mut [f64]) {
-        values.sort_by(f64::total_cmp);
+        values.order_by(f64::total_cmp);
         let numbers = [
             mean(values),
             quantile(values, 500),
@@ -120,7 +120,7 @@ pub(super) fn measure_and_responses(case: &Case, outcome: &Outcome) -> (Measures
 fn of_recovery(to: &mut Measures, outcome: &Outcome) {
     let mut middle_and_worst = |[median, worst]: [&'static str; 2], times: &[Duration]| {
         let mut times: Vec<f64> = times.iter().map(Duration::as_secs_f64).collect();
-        times.sort_by(f64::total_cmp);
+        times.order_by(f64::total_cmp);
         to.set(median, quantile(&times, 500));
         to.set(worst, times.last().copied());
     };
@@ -213,7 +213,7 @@ impl Gathered {
             to.spread(&jobs, &mut responses.jobs);
         }
         let mean_and_tail = |values: &mut Vec<f64>| {
-            values.sort_by(f64::total_cmp);
+            values.order_by(f64::total_cmp);
             (mean(values), quantile(values, 990))
         };
         let (mean_wait, tail) = mean_and_tail(&mut self.waiting);

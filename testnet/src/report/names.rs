@@ -158,13 +158,14 @@ static NAMES: [Name; 67] = [
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+
+    use starling_sorted::SortedSet;
 
     use super::*;
 
     #[test]
     fn names_are_unique_bare_keys() {
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         for Name { name, meaning, .. } in names() {
             assert!(seen.insert(name), "{name}");
             let bare = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';

@@ -4,6 +4,8 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use starling_sorted::Order as _;
+
 use super::figures::Figure;
 use super::html::{escape, head};
 use super::plot::{Curves, PlotError};
@@ -121,7 +123,7 @@ impl Sweep {
         let points = self.points.iter();
         let along = points.map(|(value, report)| Some((number(value)?, report)));
         let mut along: Vec<_> = along.collect::<Option<_>>().unwrap_or_default();
-        along.sort_by(|a, b| a.0.0.total_cmp(&b.0.0));
+        along.order_by(|a, b| a.0.0.total_cmp(&b.0.0));
         let unit = along.iter().find_map(|((_, unit), _)| *unit);
         let x = unit.map_or_else(|| self.key.clone(), |unit| format!("{}, {unit}", self.key));
         let mut figures = Vec::new();

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use starling_sorted::Order as _;
+
 use super::amount;
 use super::cluster::Fleet;
 use super::dice::{Dice, Purpose};
@@ -254,7 +256,7 @@ fn failures(
         });
         Ok(true)
     })?;
-    found.sort_by(|a, b| a.at.total_cmp(&b.at));
+    found.order_by(|a, b| a.at.total_cmp(&b.at));
     let Some(first) = found.first().map(|failure| failure.at) else {
         let selected = selected.unwrap_or_default();
         let at = table.place("system");

@@ -2,10 +2,10 @@
 
 mod read;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_placement::Resources;
+use starling_sorted::{Order as _, SortedSet};
 
 use super::amount;
 use super::dice::{Dice, Purpose};
@@ -117,7 +117,7 @@ impl Cluster {
             groups: Vec::new(),
             zones: self.zones.clone(),
         };
-        let mut taken = BTreeSet::new();
+        let mut taken = SortedSet::new();
         for ((group, count), usual) in self.groups.iter().zip(counts).zip(&self.counts) {
             for i in 0..count {
                 let name = match &group.name {
@@ -190,7 +190,7 @@ fn deal(total: u32, weights: &[u64]) -> Vec<u32> {
         .map(|weight| u32::try_from(part(weight) / sum).unwrap_or(u32::MAX))
         .collect();
     let mut order: Vec<usize> = (0..weights.len()).collect();
-    order.sort_by_key(|i| (std::cmp::Reverse(part(&weights[*i]) % sum), *i));
+    order.order_by_key(|i| (std::cmp::Reverse(part(&weights[*i]) % sum), *i));
     let left = total.saturating_sub(counts.iter().sum());
     for i in order.into_iter().take(left as usize) {
         counts[i] += 1;

@@ -4,6 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_sorted::Order as _;
+
 use super::amount;
 use super::cluster::Cluster;
 use super::error::{At, ScenarioError};
@@ -234,7 +236,7 @@ fn matrix(at: &At, path: &Path, factor: f64) -> Result<Vec<Vec<Duration>>, Scena
             .filter(|j| *j != i)
             .filter_map(|j| row[j])
             .collect();
-        known.sort_by(f64::total_cmp);
+        known.order_by(f64::total_cmp);
         let least = known.first().copied().or(row[i]).unwrap_or(0.0);
         let median = known.get(known.len() / 2).copied().unwrap_or(least);
         let cell = |j: usize| {

@@ -1,10 +1,10 @@
 //! Machines, links and jobs from the output of `starling snapshot`.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_api::text::plain;
 use starling_api::whatif::Snapshot;
+use starling_sorted::SortedSet;
 use starling_whatif::{Invalid, Replay};
 
 use super::cluster::Fleet;
@@ -63,7 +63,7 @@ impl Recorded {
                 "the jobs of nodes that did not respond are missing: {nodes}"
             ));
         }
-        let zones: BTreeSet<&str> = replay.machines().map(|(_, zone, _)| zone).collect();
+        let zones: SortedSet<&str> = replay.machines().map(|(_, zone, _)| zone).collect();
         Ok(Self {
             at,
             zones: zones.into_iter().map(str::to_owned).collect(),

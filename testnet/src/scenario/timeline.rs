@@ -1,8 +1,9 @@
 //! The fault timeline of a run: faults, their ends and churn in time order. Overlaps are resolved so that no machine
 //! crashes twice and healing one partition does not heal another.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
+
+use starling_sorted::{Order as _, SortedMap};
 
 use super::churn::Churn;
 use super::cluster::Fleet;
@@ -206,7 +207,7 @@ fn add(
         Kind::Foreign { selector, cpu } => {
             let machines = selector.resolve(fleet, dice)?;
             if let Some(later) = later {
-                let mut usual: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+                let mut usual: SortedMap<u32, Vec<u32>> = SortedMap::new();
                 for machine in &machines {
                     let cpu = fleet.machines[*machine as usize].foreign_cpu;
                     usual.entry(cpu).or_default().push(*machine);
@@ -245,14 +246,14 @@ fn others(named: &[u32], fleet: &Fleet) -> Vec<u32> {
 /// Replays the steps in time order and keeps those that change the state.
 fn settle(steps: Steps, fleet: &Fleet) -> Vec<Fault> {
     let mut steps = steps.0;
-    steps.sort_by_key(|(at, _)| *at);
+    steps.order_by_key(|(at, _)| *at);
     // For each machine that is down, the step that caused it, or `usize::MAX` if it was down initially.
     let mut down: Vec<Option<usize>> = fleet
         .machines
         .iter()
         .map(|machine| (!machine.up).then_some(usize::MAX))
         .collect();
-    let mut cuts: BTreeMap<usize, FaultKind> = BTreeMap::new();
+    let mut cuts: SortedMap<usize, FaultKind> = SortedMap::new();
     let mut faults = Vec::new();
     let mut push = |at, what| faults.push(Fault { at, what });
     for (at, step) in steps {

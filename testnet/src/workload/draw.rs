@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use starling_placement::Resources;
+use starling_sorted::Order as _;
 
 use super::arrivals::Arrivals;
 use super::pick::{ClassDice, Homes};
@@ -70,7 +71,7 @@ impl Workload {
             ));
         }
         // A listed job precedes the drawn jobs of the same time.
-        listed.sort_by_key(|(job, _)| job.at);
+        listed.order_by_key(|(job, _)| job.at);
         let mut sharing = SharingSettings::default();
         for (before, (job, options)) in listed.iter().enumerate() {
             if **options != self.options {
@@ -82,7 +83,7 @@ impl Workload {
         }
         sharing.other_jobs.clone_from(&self.options);
         jobs.splice(0..0, listed.into_iter().map(|(job, _)| job));
-        jobs.sort_by_key(|job| job.at);
+        jobs.order_by_key(|job| job.at);
         Ok(Drawn {
             jobs,
             sharing,

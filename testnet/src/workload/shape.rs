@@ -187,6 +187,8 @@ impl Population {
 
 #[cfg(test)]
 mod tests {
+    use starling_sorted::Order as _;
+
     use super::*;
     use crate::scenario::dice::{Dice, Purpose};
 
@@ -243,7 +245,7 @@ mod tests {
                 total += weight;
             }
         }
-        durations.sort_by(|a, b| a.0.total_cmp(&b.0));
+        durations.order_by(|a, b| a.0.total_cmp(&b.0));
         let quantile = |share: f64| {
             let mut below = 0.0;
             for (duration, weight) in &durations {

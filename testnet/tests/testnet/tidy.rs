@@ -8,9 +8,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each package's directory, and the packages that it may use, without the prefix `starling-`. They are all above it.
+/// Every package may use `sorted`.
 #[rustfmt::skip]
 const ARROWS: &[(&str, &str)] = &[
     ("testnet/testing", ""),
+    ("gossip/sorted", ""),
     ("gossip/units", ""),
     ("gossip/lookup", ""),
     ("placement", ""),
@@ -21,35 +23,36 @@ const ARROWS: &[(&str, &str)] = &[
     ("gossip/net", "lookup types"),
     ("node/engine", "gossip placement units wire"),
     ("node/replace", ""),
+    ("node/spawn", ""),
     ("node/store", ""),
     ("node/probe", "placement replace"),
     ("node/content", "replace spec types"),
     ("node/runner", "placement replace units wire"),
-    ("node/exec", "replace runner units wire"),
+    ("node/exec", "replace runner spawn units wire"),
     ("node/api", "lookup units"),
     ("node/request", "api placement spec types"),
     ("node/jobfile", "api content request spec units"),
-    ("node/deploy", "api content jobfile placement request spec types units"),
+    ("node/deploy", "api content jobfile placement request spawn spec types units"),
     ("node/fleet", "api runner"),
-    ("node/cli", "api content deploy fleet jobfile placement probe request spec types units"),
-    ("node/http", "api content deploy replace request spec types"),
+    ("node/cli", "api content deploy fleet jobfile placement probe request spawn spec types units"),
+    ("node/http", "api content deploy replace request spawn spec types"),
     ("node/fixtures", "api content http spec types"),
-    ("node/daemon/outbound", "lookup"),
+    ("node/daemon/outbound", "lookup spawn"),
     ("node/daemon/views", "api engine gossip net placement request wire"),
-    ("node/daemon/local", "api engine exec gossip lookup net outbound replace store units views wire"),
+    ("node/daemon/local", "api engine exec gossip lookup net outbound replace spawn store units views wire"),
     ("node/daemon/peer", "api content engine net views wire"),
-    ("node/daemon/trust", "api engine gossip local net peer spec views wire"),
-    ("node/daemon/secrets", "api engine exec local peer placement spec trust types units views"),
-    ("node/daemon/proxy", "exec lookup net peer placement units views wire"),
-    ("node/daemon/services", "api engine exec gossip local net peer placement proxy replace units wire"),
-    ("node/daemon/ingress", "api engine gossip local net outbound peer proxy replace secrets services units views wire"),
+    ("node/daemon/trust", "api engine gossip local net peer spawn spec views wire"),
+    ("node/daemon/secrets", "api engine exec local peer placement spawn spec trust types units views"),
+    ("node/daemon/proxy", "exec lookup net peer placement spawn units views wire"),
+    ("node/daemon/services", "api engine exec gossip local net peer placement proxy replace spawn units wire"),
+    ("node/daemon/ingress", "api engine gossip local net outbound peer proxy replace secrets services spawn units views wire"),
     ("node/daemon/notify", "api outbound units"),
-    ("node/daemon/transfer", "api content engine exec local net peer secrets spec trust views wire"),
-    ("node/daemon/volumes", "api content engine exec local net peer transfer views wire"),
-    ("node/daemon/backup", "api local peer secrets spec types"),
-    ("node/daemon/driver", "api engine exec gossip local net outbound peer placement probe services spec store transfer units views volumes wire"),
-    ("node/daemon/backend", "api backup content driver engine exec gossip http ingress local net notify peer placement replace request secrets services spec transfer trust units views volumes wire"),
-    ("node/daemon", "api backend cli content driver engine exec fleet gossip http ingress jobfile local net placement probe proxy secrets services spec store transfer trust units volumes wire"),
+    ("node/daemon/transfer", "api content engine exec local net peer secrets spawn spec trust views wire"),
+    ("node/daemon/volumes", "api content engine exec local net peer spawn transfer views wire"),
+    ("node/daemon/backup", "api local peer secrets spawn spec types"),
+    ("node/daemon/driver", "api engine exec gossip local net outbound peer placement probe services spawn spec store transfer units views volumes wire"),
+    ("node/daemon/backend", "api backup content driver engine exec gossip http ingress local net notify peer placement replace request secrets services spawn spec transfer trust units views volumes wire"),
+    ("node/daemon", "api backend cli content driver engine exec fleet gossip http ingress jobfile local net placement probe proxy secrets services spawn spec store transfer trust units volumes wire"),
     ("testnet/fuzz", "gossip jobfile request types wire"),
     ("testnet/sim", "engine gossip placement wire"),
     ("testnet/schedules", "api engine exec local net peer sim trust views wire"),
@@ -59,8 +62,9 @@ const ARROWS: &[(&str, &str)] = &[
 ];
 
 /// Packages without a clock, I/O, threads or unseeded randomness.
-const PURE: [&str; 7] = [
+const PURE: [&str; 8] = [
     "placement",
+    "gossip/sorted",
     "gossip/units",
     "gossip/types",
     "gossip/spec",
@@ -142,7 +146,7 @@ fn dependencies_point_one_way() {
             .trim_start_matches("starling-");
         let mut all = BTreeSet::from([name.to_owned()]);
         for used in dependencies(&manifest) {
-            let is_allowed = allowed.split(' ').any(|name| name == used);
+            let is_allowed = used == "sorted" || allowed.split(' ').any(|name| name == used);
             assert!(
                 is_allowed && builds.contains_key(used),
                 "{dir} may not use {used}"

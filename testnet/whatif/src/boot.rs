@@ -1,6 +1,5 @@
 //! Builds the simulated machines of a cluster, with their disks, tasks and network.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use starling_placement::Resources;
 use starling_placement::items::Items;
 use starling_sim::case::{Latency, Machine};
 use starling_sim::sim::{Options, World};
+use starling_sorted::SortedMap;
 use starling_wire::{Digest, NodeId, StaticHash, TaskId, Time, VolumeCopy, VolumeHome, VolumePart};
 
 use crate::cluster::Cluster;
@@ -77,7 +77,7 @@ pub(crate) fn machine(node: &SnapshotNode) -> Machine {
 
 /// Drops all traffic between the nodes of each pair.
 pub(crate) fn sever(world: &mut World, pairs: impl IntoIterator<Item = (NodeId, NodeId)>) {
-    let mut by_node: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
+    let mut by_node: SortedMap<NodeId, Vec<NodeId>> = SortedMap::new();
     for (a, b) in pairs {
         by_node.entry(a).or_default().push(b);
     }
@@ -88,7 +88,7 @@ pub(crate) fn sever(world: &mut World, pairs: impl IntoIterator<Item = (NodeId, 
 
 fn state(cluster: &Cluster) -> SyntheticState {
     let mut state = SyntheticState::default();
-    let mut items = BTreeMap::new();
+    let mut items = SortedMap::new();
     for (id, node) in &cluster.nodes {
         let peers = cluster.nodes.iter();
         let peers = peers.filter(|(peer, it)| *peer != id && !it.is_new);

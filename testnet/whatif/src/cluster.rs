@@ -1,6 +1,5 @@
 //! A validated snapshot.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use starling_api::whatif::{
 use starling_api::{LinkRoute, clipped};
 use starling_placement::{CellEstimate, ClassId, Learned, Resources};
 use starling_request::spec_from_request;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::job::MAX_COUNT;
 use starling_wire::observation::column_of;
 use starling_wire::sharing::ProjectEntry;
@@ -30,9 +30,9 @@ const MAX_RTT_MS: f64 = 60_000.0;
 const MAX_STARTUP_MS: u32 = 600_000;
 
 pub(crate) struct Cluster {
-    pub(crate) nodes: BTreeMap<NodeId, Node>,
+    pub(crate) nodes: SortedMap<NodeId, Node>,
     /// By pair of nodes, the smaller ID first.
-    links: BTreeMap<(NodeId, NodeId), (LinkRoute, Duration)>,
+    links: SortedMap<(NodeId, NodeId), (LinkRoute, Duration)>,
     pub(crate) jobs: Vec<Job>,
     pub(crate) volumes: Vec<SnapshotVolume>,
     pub(crate) projects: Vec<ProjectEntry>,
@@ -144,8 +144,8 @@ impl Cluster {
             ..ProjectEntry::default()
         });
         let mut cluster = Self {
-            nodes: BTreeMap::new(),
-            links: BTreeMap::new(),
+            nodes: SortedMap::new(),
+            links: SortedMap::new(),
             jobs: Vec::new(),
             volumes: snapshot.volumes.clone(),
             projects: projects.collect(),
@@ -166,7 +166,7 @@ impl Cluster {
         for copy in snapshot.volumes.iter().flat_map(|volume| &volume.copies) {
             cluster.member(&copy.node)?;
         }
-        let mut ids = BTreeSet::new();
+        let mut ids = SortedSet::new();
         for (position, job) in (1..).zip(&snapshot.jobs) {
             let job = cluster.read_job(job, position)?;
             if !ids.insert(job.id) {
@@ -264,11 +264,11 @@ impl Cluster {
 
     /// The sorted names of some nodes.
     pub(crate) fn names(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
-        let names: BTreeSet<_> = nodes.into_iter().map(|node| self.name(node)).collect();
+        let names: SortedSet<_> = nodes.into_iter().map(|node| self.name(node)).collect();
         names.into_iter().collect()
     }
 
-    fn select(&self, is_selected: impl Fn(&SnapshotNode) -> bool) -> BTreeSet<NodeId> {
+    fn select(&self, is_selected: impl Fn(&SnapshotNode) -> bool) -> SortedSet<NodeId> {
         let selected = self.nodes.iter().filter(|(_, it)| is_selected(&it.facts));
         selected.map(|(id, _)| *id).collect()
     }
@@ -294,7 +294,7 @@ impl Cluster {
 
     /// A fault of nodes, zones and sites. `zone=NAME` and `site=NAME` select those even if a node has the name.
     pub(crate) fn fault(&self, targets: &[String], kind: FaultKind) -> Result<Fault, Invalid> {
-        let (mut nodes, mut names) = (BTreeSet::new(), Vec::new());
+        let (mut nodes, mut names) = (SortedSet::new(), Vec::new());
         for target in targets {
             let group = |kind: &str, of: fn(&SnapshotNode) -> Option<&String>| {
                 let name = target.strip_prefix(&format!("{kind}=")).unwrap_or(target);
@@ -302,7 +302,7 @@ impl Cluster {
                     self.select(|it| of(it).is_some_and(|it| !name.is_empty() && it == name));
                 (!nodes.is_empty()).then(|| (format!("{kind} {name}"), nodes))
             };
-            let single = |node: NodeId| (self.name(node), BTreeSet::from([node]));
+            let single = |node: NodeId| (self.name(node), SortedSet::from([node]));
             let (name, selected) = (self.find(target).map(single))
                 .or_else(|| group("zone", |it| it.labels.get(ZONE_LABEL)))
                 .or_else(|| group("site", |it| Some(&it.site)))
@@ -318,9 +318,9 @@ impl Cluster {
     /// The loss of each node that is up, and of each zone that is not the whole cluster.
     pub(crate) fn losses(&self) -> Vec<Fault> {
         let up = self.select(|it| !it.down);
-        let (mut nodes, mut zones) = (BTreeMap::new(), BTreeMap::<_, BTreeSet<_>>::new());
+        let (mut nodes, mut zones) = (SortedMap::new(), SortedMap::<_, SortedSet<_>>::new());
         for id in &up {
-            nodes.insert(self.name(*id), BTreeSet::from([*id]));
+            nodes.insert(self.name(*id), SortedSet::from([*id]));
             if let Some(zone) = self.nodes[id].facts.labels.get(ZONE_LABEL) {
                 zones.entry(format!("zone {zone}")).or_default().insert(*id);
             }
@@ -371,7 +371,7 @@ impl Cluster {
     pub(crate) fn without_relay(
         &self,
         route: LinkRoute,
-        lost: &BTreeSet<NodeId>,
+        lost: &SortedSet<NodeId>,
     ) -> Vec<(NodeId, NodeId)> {
         let up = self.select(|it| !it.down);
         let is_severed = |&(a, b): &(NodeId, NodeId)| {
@@ -379,7 +379,7 @@ impl Cluster {
             let relays = up
                 .iter()
                 .filter(|it| is_direct(**it, a) && is_direct(**it, b));
-            let relays: BTreeSet<NodeId> = relays.copied().collect();
+            let relays: SortedSet<NodeId> = relays.copied().collect();
             !lost.contains(&a) && !lost.contains(&b) && !relays.is_empty() && relays.is_subset(lost)
         };
         self.pairs(route).filter(is_severed).collect()

@@ -1,6 +1,5 @@
 //! Explains why the engines left a job with too few tasks, and names a remedy.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_api::LinkRoute;
@@ -8,6 +7,7 @@ use starling_api::text::{bytes, span};
 use starling_api::whatif::{Cause, PredictedOutage, Weakness};
 use starling_placement::{Constraint, Resources};
 use starling_sim::sim::Machine;
+use starling_sorted::SortedSet;
 use starling_wire::job::Partition;
 use starling_wire::{JobSpec, NodeId, labels};
 
@@ -160,7 +160,7 @@ impl Trial<'_> {
         let (spec, need) = (&*job.spec, job.spec.need);
         let is_exclusive =
             !spec.reserved_ports().is_empty() || spec.sharing.apart.contains(&spec.name);
-        let homes: BTreeSet<NodeId> = (self.engines().take(1))
+        let homes: SortedSet<NodeId> = (self.engines().take(1))
             .flat_map(|engine| engine.volumes())
             .filter(|home| spec.binding_volumes().any(|name| name == home.volume))
             .filter_map(|home| home.node)
@@ -269,7 +269,7 @@ impl Trial<'_> {
         }
         let nodes = self.cluster.nodes.iter().filter(|(_, it)| !it.facts.down);
         let ingresses = nodes.filter(|(_, it)| it.facts.labels.contains_key(labels::INGRESS));
-        let ingresses: BTreeSet<NodeId> = ingresses.map(|(id, _)| *id).collect();
+        let ingresses: SortedSet<NodeId> = ingresses.map(|(id, _)| *id).collect();
         let published = jobs.iter().filter(|job| job.is_published);
         let published: Vec<&str> = published.map(|job| &*job.label).collect();
         if !published.is_empty() && !ingresses.is_empty() && ingresses.is_subset(&fault.nodes) {

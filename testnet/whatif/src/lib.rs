@@ -27,6 +27,7 @@ use starling_api::whatif::{
     Cause, Experiment, FileChanges, PredictedOutcome, Prediction, Question, Weakness,
 };
 use starling_engine::Config;
+use starling_sorted::Order as _;
 
 use crate::cluster::{Cluster, Job};
 pub use crate::replay::Replay;
@@ -194,7 +195,7 @@ fn median(mut runs: Vec<PredictedOutcome>) -> PredictedOutcome {
     let services = |run: &PredictedOutcome| run.down.iter().filter(|it| it.service).count();
     let worst = runs.iter().map(services).max();
     runs.retain(|run| Some(services(run)) == worst);
-    runs.sort_by_key(|run| run.recovery_ms);
+    runs.order_by_key(|run| run.recovery_ms);
     let middle = runs.len() / 2;
     PredictedOutcome {
         uncertain: uncertain.into_iter().collect(),
@@ -265,6 +266,6 @@ fn in_parallel<T: Sync, R: Send>(
             .flat_map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
             .collect()
     });
-    results.sort_by_key(|(at, _)| *at);
+    results.order_by_key(|(at, _)| *at);
     results.into_iter().map(|(_, result)| result).collect()
 }

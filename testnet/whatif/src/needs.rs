@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use starling_api::whatif::{Cause, PredictedOutage, PredictedOutcome};
+use starling_sorted::{Order as _, SortedSet};
 use starling_wire::{JobId, Restart};
 
 use crate::cluster::Job;
@@ -128,7 +129,7 @@ let remedy = "wait until `starling inspect` lists further owners, or add an admi
     }
 
     /// The dormant jobs that could start a task now.
-    pub(crate) fn startable(&self) -> BTreeSet<JobId> {
+    pub(crate) fn startable(&self) -> SortedSet<JobId> {
         self.active_jobs()
             .filter(|job| job.is_dormant() && self.obstacle(job).is_none())
             .map(|job| job.id)
@@ -209,7 +210,7 @@ let remedy = "wait until `starling inspect` lists further owners, or add an admi
         );
         outcome
             .down
-            .sort_by(|a, b| (b.service, &a.job).cmp(&(a.service, &b.job)));
+            .order_by(|a, b| (b.service, &a.job).cmp(&(a.service, &b.job)));
         outcome.recovery_ms = outcome.moves.last().map(|it| it.ready_ms);
     }
 

@@ -1,12 +1,12 @@
 //! Compares a simulated cluster with its state before an event.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_api::whatif::{
     PredictedMove, PredictedOutcome, PredictedPreemption, PredictedPromotion,
 };
 use starling_engine::EventKind;
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_wire::{JobId, NodeId, Restart, TaskId, Time};
 
 use crate::boot::SNAPSHOT_TIME;
@@ -18,11 +18,11 @@ use crate::waits;
 pub(crate) struct Baseline {
     pub(crate) at: Time,
     /// The jobs without tasks that could start one.
-    pub(crate) startable: BTreeSet<JobId>,
-    pub(crate) running: BTreeMap<TaskId, NodeId>,
+    pub(crate) startable: SortedSet<JobId>,
+    pub(crate) running: SortedMap<TaskId, NodeId>,
     /// The number of tasks that each job should have afterwards, by position.
-    wanted: BTreeMap<usize, u32>,
-    homes: BTreeMap<String, NodeId>,
+    wanted: SortedMap<usize, u32>,
+    homes: SortedMap<String, NodeId>,
 }
 
 fn millis(time: Duration) -> u64 {
@@ -45,7 +45,7 @@ impl Baseline {
     }
 
     /// A service on each node shrinks with the cluster, but not to nothing.
-    pub(crate) fn expect_loss(&mut self, trial: &Trial<'_>, lost: &BTreeSet<NodeId>) {
+    pub(crate) fn expect_loss(&mut self, trial: &Trial<'_>, lost: &SortedSet<NodeId>) {
         for (task, _) in self.running.iter().filter(|(_, node)| lost.contains(node)) {
             let at = trial.positions[&task.job];
             if trial.jobs[at].spec.sharing.each_node {
@@ -68,15 +68,15 @@ impl Baseline {
         self.wanted.retain(|at, _| !trial.stopped.contains(at));
     }
 
-    pub(crate) fn homes(&self) -> &BTreeMap<String, NodeId> {
+    pub(crate) fn homes(&self) -> &SortedMap<String, NodeId> {
         &self.homes
     }
 }
 
 impl Trial<'_> {
     /// The number of running tasks of each job's latest version, by position.
-    fn counts(&self, running: &BTreeMap<TaskId, NodeId>) -> BTreeMap<usize, u32> {
-        let mut counts = BTreeMap::new();
+    fn counts(&self, running: &SortedMap<TaskId, NodeId>) -> SortedMap<usize, u32> {
+        let mut counts = SortedMap::new();
         for task in running.keys() {
             let at = self.positions[&task.job];
             let job = &self.jobs[at];
@@ -150,9 +150,9 @@ impl Trial<'_> {
             job.outage(running, wanted, (cause, reason, remedy))
         });
         let mut down: Vec<_> = down.collect();
-        down.sort_by(|a, b| (b.service, &a.job).cmp(&(a.service, &b.job)));
+        down.order_by(|a, b| (b.service, &a.job).cmp(&(a.service, &b.job)));
         let mut moves = self.moves(before, fault.is_some());
-        moves.sort_by(|a, b| (a.ready_ms, &a.task).cmp(&(b.ready_ms, &b.task)));
+        moves.order_by(|a, b| (a.ready_ms, &a.task).cmp(&(b.ready_ms, &b.task)));
         let stopped = self.stopped.iter().filter(|_| fault.is_none());
         let mut outcome = PredictedOutcome {
             event: fault.map(describe).unwrap_or_default(),
@@ -233,7 +233,7 @@ impl Trial<'_> {
                 }));
             }
         }
-        promoted.sort_by(|a, b| a.volume.cmp(&b.volume));
+        promoted.order_by(|a, b| a.volume.cmp(&b.volume));
         promoted
     }
 }

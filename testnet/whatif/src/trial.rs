@@ -1,6 +1,5 @@
 //! One run of a simulated cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_api::LinkRoute;
@@ -8,6 +7,7 @@ use starling_api::whatif::{FileChanges, PredictedOutcome};
 use starling_engine::Engine;
 use starling_gossip::MemberState;
 use starling_sim::sim::World;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobId, NodeId, TaskId, Time};
 
 use crate::cluster::{Cluster, Job};
@@ -37,7 +37,7 @@ pub(crate) enum FaultKind {
 pub(crate) struct Fault {
     /// The targets, for messages.
     pub(crate) name: String,
-    pub(crate) nodes: BTreeSet<NodeId>,
+    pub(crate) nodes: SortedSet<NodeId>,
     pub(crate) kind: FaultKind,
 }
 
@@ -47,12 +47,12 @@ pub(crate) struct Trial<'a> {
     /// The latest version of each job.
     pub(crate) jobs: Vec<Job>,
     /// The position in `jobs` of every version.
-    pub(crate) positions: BTreeMap<JobId, usize>,
+    pub(crate) positions: SortedMap<JobId, usize>,
     /// The positions of the jobs that the change creates or modifies, and of those that it stops.
-    pub(crate) changed: BTreeSet<usize>,
-    pub(crate) stopped: BTreeSet<usize>,
+    pub(crate) changed: SortedSet<usize>,
+    pub(crate) stopped: SortedSet<usize>,
     /// The nodes that are down or partitioned.
-    pub(crate) lost: BTreeSet<NodeId>,
+    pub(crate) lost: SortedSet<NodeId>,
 }
 
 impl<'a> Trial<'a> {
@@ -64,9 +64,9 @@ impl<'a> Trial<'a> {
             world,
             jobs: cluster.jobs.clone(),
             positions: positions.map(|(at, job)| (job.id, at)).collect(),
-            changed: BTreeSet::new(),
-            stopped: BTreeSet::new(),
-            lost: BTreeSet::new(),
+            changed: SortedSet::new(),
+            stopped: SortedSet::new(),
+            lost: SortedSet::new(),
         };
         // New copies would hide that the real ones are missing or old.
         trial.allow_copies(false);
@@ -209,7 +209,7 @@ impl<'a> Trial<'a> {
     }
 
     /// The tasks that run on the nodes that are not lost.
-    pub(crate) fn running(&self) -> BTreeMap<TaskId, NodeId> {
+    pub(crate) fn running(&self) -> SortedMap<TaskId, NodeId> {
         let remaining = self.world.machines.iter();
         let remaining = remaining.filter(|it| !self.lost.contains(&it.node));
         let tasks = remaining.flat_map(|machine| {

@@ -4,10 +4,10 @@
 //! A node's latest report replaces its previous one, so duplicate and lost reports are harmless. A cell's total is the
 //! interquartile mean of its reporters, so one faulty reporter cannot move it outside the range of the others.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_placement::learn::PairCell;
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_types::observation::{ALL, MAX_COUNT, MAX_TOTALS, tag_of};
 use starling_types::pairs::{PAIR_BYTES, PAIRS, PairColumn};
 use starling_types::{NodeId, Observation, Tally, Time, Total};
@@ -57,11 +57,11 @@ impl Report {
 }
 
 /// The reports of a cell, by node.
-pub(super) type Cell = BTreeMap<NodeId, Report>;
+pub(super) type Cell = SortedMap<NodeId, Report>;
 
 #[derive(Debug, Default)]
 struct Class {
-    cells: BTreeMap<String, Cell>,
+    cells: SortedMap<String, Cell>,
     pairs: PairReports,
     /// Whether `pairs` includes the cells that this node published before it had these reports.
     has_inherited: bool,
@@ -92,14 +92,14 @@ impl Class {
 
     /// The largest number of reporters in any cell.
     fn reporters(&self) -> usize {
-        self.cells.values().map(BTreeMap::len).max().unwrap_or(0)
+        self.cells.values().map(SortedMap::len).max().unwrap_or(0)
     }
 
     /// The totals that fit in one observation with `pairs` pair cells, those with the most values first.
     fn totals(&self, pairs: usize) -> Vec<Total> {
         let total = |(column, cell): (&String, &Cell)| total(column, cell.values());
         let mut totals: Vec<Total> = self.cells.iter().map(total).collect();
-        totals.sort_by(|a, b| b.count.cmp(&a.count).then_with(|| a.column.cmp(&b.column)));
+        totals.order_by(|a, b| b.count.cmp(&a.count).then_with(|| a.column.cmp(&b.column)));
         totals.truncate(MAX_TOTALS - usize::from(pairs > 0));
         let mut space = MAX_TOTALS_BYTES - pairs * PAIR_BYTES;
         totals.retain(|total| {
@@ -152,7 +152,7 @@ fn reset_on_drift(cell: &mut Cell) {
 pub(super) fn total<'a>(column: &str, reports: impl Iterator<Item = &'a Report>) -> Total {
     let reports: Vec<&Report> = reports.collect();
     let mut means: Vec<f64> = reports.iter().map(|report| report.mean).collect();
-    means.sort_by(f64::total_cmp);
+    means.order_by(f64::total_cmp);
     let trim = match means.len() {
         0..=2 => 0,
         many => (many / 4).max(1),
@@ -179,8 +179,8 @@ pub(super) fn total<'a>(column: &str, reports: impl Iterator<Item = &'a Report>)
 /// The reports of the classes that this node aggregates.
 #[derive(Debug, Default)]
 pub(crate) struct AggregateStore {
-    classes: BTreeMap<String, Class>,
-    due: BTreeSet<(Time, String)>,
+    classes: SortedMap<String, Class>,
+    due: SortedSet<(Time, String)>,
     /// Whether views are samples, so that each has its own aggregators.
     pub(super) is_view_partial: bool,
 }

@@ -2,9 +2,9 @@
 //! each. Two nodes locate a small difference in two steps (a hash tree of fixed depth: Merkle 1987, as in Dynamo's
 //! anti-entropy, DeCandia et al. 2007).
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use starling_sorted::SortedMap;
 use starling_types::Freshness;
 
 /// How many parts a span has.
@@ -62,7 +62,7 @@ impl Span {
 pub(super) struct Digest {
     whole: u32,
     /// Checksums by span. A missing entry is 0.
-    parts: BTreeMap<Span, u32>,
+    parts: SortedMap<Span, u32>,
 }
 
 impl Digest {

@@ -2,9 +2,9 @@
 //! observers, so the traffic about a class does not grow with the cluster (Trickle's suppression, Levis et al. 2004,
 //! RFC 6206).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use starling_sorted::{SortedMap, SortedSet};
 use starling_types::observation::{MAX_COUNT, MAX_LOG, MAX_VARIANCE, tag_of};
 use starling_types::{NodeId, Observation, Tally, Time, Total};
 
@@ -133,8 +133,8 @@ pub(crate) enum Added {
 /// This node's own cells.
 #[derive(Debug, Default)]
 pub(crate) struct Measured<const MAX: usize = MAX_OWN> {
-    own: BTreeMap<Key, RunningMean>,
-    due: BTreeSet<(Time, Key)>,
+    own: SortedMap<Key, RunningMean>,
+    due: SortedSet<(Time, Key)>,
 }
 
 impl<const MAX: usize> Measured<MAX> {
@@ -224,7 +224,7 @@ impl<const MAX: usize> Measured<MAX> {
 
     /// The cells that are due by `now` and useful to their aggregators, up to the size of one report.
     pub(super) fn report(&mut self, table: &Observations, now: Time, date: Time) -> Vec<Tally> {
-        let mut classes = BTreeMap::<String, Vec<Total>>::new();
+        let mut classes = SortedMap::<String, Vec<Total>>::new();
         for _ in 0..MAX_REPORTED {
             if self.due.first().is_none_or(|(at, _)| *at > now) {
                 break;

@@ -3,10 +3,10 @@
 //! Their number grows with the square of the number of classes. So they pass through the aggregators in clusters of any
 //! size, and share one observation per class with its totals. They never displace other cells from the table.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_placement::learn::{MAX_PAIRS, Pair, PairCell};
+use starling_sorted::{Order as _, SortedMap};
 use starling_types::observation::ALL;
 use starling_types::pairs::PairColumn;
 use starling_types::{NodeId, Time, Total};
@@ -31,7 +31,7 @@ const INHERITED: NodeId = NodeId([0; 32]);
 /// An aggregator's reports of the pair cells of one class.
 #[derive(Debug, Default)]
 pub(super) struct PairReports {
-    columns: BTreeMap<PairColumn, Cell>,
+    columns: SortedMap<PairColumn, Cell>,
 }
 
 impl PairReports {
@@ -75,7 +75,7 @@ impl PairReports {
             }
             !cell.is_empty()
         });
-        let mut cells = BTreeMap::<Pair, PairCell>::new();
+        let mut cells = SortedMap::<Pair, PairCell>::new();
         for (column, reports) in &self.columns {
             let (pair, total) = (column.pair(), total("", reports.values()));
             let cell = cells.entry(pair).or_insert_with(|| PairCell::new(pair));
@@ -117,13 +117,13 @@ pub(super) fn totals_of(cell: &PairCell) -> impl Iterator<Item = (PairColumn, To
 /// Keeps the [`MAX_PAIRS`] most useful cells, ordered by pair.
 fn best(mut cells: Vec<PairCell>) -> Vec<PairCell> {
     let is_special = |cell: &PairCell| cell.failures > 0.0 || cell.pair.neighbour.is_none();
-    cells.sort_by(|a, b| {
+    cells.order_by(|a, b| {
         is_special(b)
             .cmp(&is_special(a))
             .then(b.count.total_cmp(&a.count))
     });
     cells.truncate(MAX_PAIRS);
-    cells.sort_by_key(|cell| cell.pair);
+    cells.order_by_key(|cell| cell.pair);
     cells
 }
 
@@ -164,7 +164,7 @@ impl Observations {
     /// The pair cells of a class, ordered by pair. Aggregators are combined as in [`Observations::summary`].
     pub fn pairs(&self, class: &str, now: Time) -> Vec<PairCell> {
         let forgotten = self.forgotten(class);
-        let mut reports = BTreeMap::<Pair, Vec<PairCell>>::new();
+        let mut reports = SortedMap::<Pair, Vec<PairCell>>::new();
         for open in self.cell(class, ALL) {
             let (at, age) = (measured_at(open), now.since(measured_at(open)));
             if age >= MAX_AGE || forgotten.is_some_and(|until| at <= until) {

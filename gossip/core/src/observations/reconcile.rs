@@ -2,12 +2,12 @@
 //! the checksums differ, span checksums and then marks locate the differences, and only those are sent. Records have
 //! priority: reconciliation waits while less than two seconds of budget remain.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
 use starling_placement::learn::PairCell;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_types::gossip::{GossipMessage, MAX_MARKS, MAX_SEEN, MAX_SUMS, Mark};
 use starling_types::observation::{FORGET, tag_of};
 use starling_types::pairs::PairColumn;
@@ -202,7 +202,7 @@ impl Gossip {
             }
         }
         self.early.truncate(self.config.table_limit);
-        let early: BTreeSet<u64> = self.early.iter().map(|open| open.tag).collect();
+        let early: SortedSet<u64> = self.early.iter().map(|open| open.tag).collect();
         tags.retain(|tag| !early.contains(tag));
         self.table.found_saved(&tags);
         self.set_save(now);
@@ -219,7 +219,7 @@ impl Gossip {
     }
 
     /// The cells that changed since this was last asked, as class and column.
-    pub fn take_changed_cells(&mut self) -> BTreeSet<(String, String)> {
+    pub fn take_changed_cells(&mut self) -> SortedSet<(String, String)> {
         self.table.take_changed()
     }
 
@@ -350,7 +350,7 @@ impl Gossip {
         let Some(span) = Span::from_number(of).filter(|_| self.config.table_limit > 0) else {
             return;
         };
-        let sums: BTreeMap<u16, u32> = sums.iter().copied().take(MAX_SUMS).collect();
+        let sums: SortedMap<u16, u32> = sums.iter().copied().take(MAX_SUMS).collect();
         let theirs = |part: Span| sums.get(&part.number()).copied().unwrap_or_default();
         let parts = span.parts();
         let mut differing: Vec<Span> = parts
@@ -394,7 +394,7 @@ impl Gossip {
             return;
         }
         let marks = marks.iter().take(MAX_MARKS);
-        let listed: BTreeMap<u64, Freshness> = marks
+        let listed: SortedMap<u64, Freshness> = marks
             .map(|Mark(tag, at, hash)| {
                 let (at, hash) = (*at, *hash);
                 (*tag, Freshness { at, hash })

@@ -75,7 +75,7 @@ impl Gossip {
                 self.counters.budget_drops += 1;
                 return false;
             }
-            let mut reports = std::collections::BTreeMap::<NodeId, Vec<Tally>>::new();
+            let mut reports = starling_sorted::SortedMap::<NodeId, Vec<Tally>>::new();
             let date = self.date();
             let totals = (!self.links.full).then(|| self.measured.report(&self.table, now, date));
             let pairs = self.measured_pairs.report(&self.table, now, date);

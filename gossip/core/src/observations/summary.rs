@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use starling_sorted::Order as _;
 use starling_types::observation::ALL;
 use starling_types::{NodeId, OpenObservation, Time};
 
@@ -88,7 +89,7 @@ impl Observations {
         let is_known = |open: &OpenObservation| forgotten.is_none_or(|at| measured_at(open) > at);
         let all = alone.chain(kept).filter(|(open, ..)| is_known(open));
         let mut all: Vec<_> = all.collect();
-        all.sort_by_key(|(open, ..)| std::cmp::Reverse((open.fresh, open.tag)));
+        all.order_by_key(|(open, ..)| std::cmp::Reverse((open.fresh, open.tag)));
         // Both kinds share one limit, so that fresh totals displace individual measurements.
         all.truncate(self.limits.cell);
         let reports = all
@@ -161,7 +162,7 @@ pub(super) const fn measured_at(open: &OpenObservation) -> Time {
 /// The weighted median of (value, weight) pairs. For two values it is the midpoint, because neither can be identified
 /// as wrong.
 pub(super) fn median(mut values: Vec<(f64, f64)>) -> Option<f64> {
-    values.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.total_cmp(&b.1)));
+    values.order_by(|a, b| a.0.total_cmp(&b.0).then(a.1.total_cmp(&b.1)));
     match values[..] {
         [] => return None,
         [(a, _), (b, _)] => return Some(f64::midpoint(a, b)),

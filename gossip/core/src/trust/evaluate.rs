@@ -1,7 +1,6 @@
 //! Builds the roster from the valid entries.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_types::trust::{
     Action, CredentialKind, Entry, GrantedLabels, KeyId, NodeRole, PROJECT_USERS,
 };
@@ -28,14 +27,14 @@ pub(super) struct Evaluation {
     pub(super) roster: Roster,
     pub(super) verdict: Verdict,
     /// See [`Settled::voided`].
-    pub(super) voided: BTreeSet<usize>,
+    pub(super) voided: SortedSet<usize>,
 }
 
 /// Evaluates a graph for a node that has `applied` these restrictions, and has seen these deadlines pass.
 pub(super) fn decide(
     graph: &Graph,
-    applied: &BTreeSet<usize>,
-    passed: &BTreeMap<KeyId, Time>,
+    applied: &SortedSet<usize>,
+    passed: &SortedMap<KeyId, Time>,
 ) -> Evaluation {
     let mut exceptions = Exceptions::default();
     let mut verdict = Rules::new(graph, &exceptions).decide();
@@ -99,21 +98,21 @@ fn build(
     graph: &Graph,
     exceptions: &Exceptions,
     verdict: &Verdict,
-    passed: &BTreeMap<KeyId, Time>,
+    passed: &SortedMap<KeyId, Time>,
 ) -> Roster {
     let rules = Rules::new(graph, exceptions);
     let mut ranked: Vec<usize> = (0..graph.len()).collect();
-    ranked.sort_by_key(|at| graph.rank(*at));
+    ranked.order_by_key(|at| graph.rank(*at));
     let mut builder = Builder {
         graph,
         rules: &rules,
         status: &verdict.status,
         valid: rules.assume(&verdict.status),
         roster: Roster::default(),
-        admissions: BTreeMap::new(),
-        names: BTreeMap::new(),
-        offers: BTreeMap::new(),
-        uses: BTreeSet::new(),
+        admissions: SortedMap::new(),
+        names: SortedMap::new(),
+        offers: SortedMap::new(),
+        uses: SortedSet::new(),
     };
     for at in ranked {
         builder.note(at);
@@ -135,13 +134,13 @@ struct Builder<'a> {
     valid: Assumed,
     roster: Roster,
     /// The valid entries that admit each node, by rank.
-    admissions: BTreeMap<NodeId, Vec<usize>>,
+    admissions: SortedMap<NodeId, Vec<usize>>,
     /// The recorded names of members that joined without a token.
-    names: BTreeMap<NodeId, String>,
+    names: SortedMap<NodeId, String>,
     /// The entry that created each token and credential.
-    offers: BTreeMap<KeyId, usize>,
+    offers: SortedMap<KeyId, usize>,
     /// The tokens and the nodes that used them.
-    uses: BTreeSet<(KeyId, NodeId)>,
+    uses: SortedSet<(KeyId, NodeId)>,
 }
 
 impl Builder<'_> {
@@ -377,7 +376,7 @@ impl Builder<'_> {
     }
 
     /// Marks the deadlines that a later entry, or this node, has seen pass.
-    fn expire_offers(&mut self, seen: &BTreeMap<KeyId, Time>) {
+    fn expire_offers(&mut self, seen: &SortedMap<KeyId, Time>) {
         let dates = later_dates(self.graph, self.status);
         for (key, offer) in &self.offers {
             let date = dates[*offer].max(seen.get(key).copied());

@@ -1,8 +1,8 @@
 //! The entries in their order of arrival, with constant-time ancestry.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use starling_sorted::SortedMap;
 use starling_types::NodeId;
 use starling_types::trust::{Action, Entry, EntryHash, NodeRole};
 
@@ -92,9 +92,9 @@ struct Vertex {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Graph {
     vertices: Vec<Arc<Vertex>>,
-    positions: BTreeMap<EntryHash, usize>,
+    positions: SortedMap<EntryHash, usize>,
     /// For each principal, the entries that empower it, whether or not they are valid.
-    grants: BTreeMap<Principal, Vec<usize>>,
+    grants: SortedMap<Principal, Vec<usize>>,
 }
 
 impl Graph {

@@ -6,9 +6,9 @@
 
 mod memory;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use starling_sorted::SortedSet;
 use starling_types::trust::{Action, Entry, EntryHash, KeyId, MAX_PARENTS, NodeRole, SignedEntry};
 use starling_types::{NodeId, Signer, Time};
 
@@ -55,7 +55,7 @@ pub struct Log {
     sum: u64,
     other_genesis: Option<EntryHash>,
     /// The restrictions that have been in force on this node.
-    applied: BTreeSet<usize>,
+    applied: SortedSet<usize>,
     /// The void restrictions that no valid entry replaces. Other nodes may keep them.
     undecided: Vec<usize>,
     memory: Memory,
@@ -262,8 +262,8 @@ impl Log {
     }
 
     /// The entries of a batch whose signers appear to have rights, and their ancestors.
-    fn backed(&self, batch: &[Entry]) -> BTreeSet<EntryHash> {
-        let (mut signers, mut backed) = (self.signers(), BTreeSet::new());
+    fn backed(&self, batch: &[Entry]) -> SortedSet<EntryHash> {
+        let (mut signers, mut backed) = (self.signers(), SortedSet::new());
         // An entry that is stored or cannot be stored must not vouch for others.
         let mut trial = self.clone();
         for entry in batch {
@@ -288,7 +288,7 @@ impl Log {
     }
 
     /// The listed admins and the recovery key.
-    fn signers(&self) -> BTreeSet<Principal> {
+    fn signers(&self) -> SortedSet<Principal> {
         let members = self.roster.members().iter();
         let admins = members.filter(|(_, member)| member.role == NodeRole::Admin);
         let key = self.roster.recovery_key();

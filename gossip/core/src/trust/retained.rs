@@ -4,8 +4,7 @@
 //! it. The log cannot show whether it was concurrent or back-dated, but a node knows whether it was valid on arrival. If
 //! so, the node *keeps* it until a valid entry decides about its subject.
 
-use std::collections::BTreeSet;
-
+use starling_sorted::SortedSet;
 use starling_types::NodeId;
 use starling_types::trust::{Action, Entry, KeyId, NodeRole};
 
@@ -65,14 +64,14 @@ pub(super) struct Settled {
     pub(super) exceptions: Exceptions,
     pub(super) verdict: Verdict,
     /// The applied restrictions that are void, whether or not they are still kept.
-    pub(super) voided: BTreeSet<usize>,
+    pub(super) voided: SortedSet<usize>,
 }
 
 /// Finds the `applied` restrictions that must be kept. `plain` is the verdict with only the entry `ignored` as an
 /// exception.
 pub(super) fn settle(
     graph: &Graph,
-    applied: &BTreeSet<usize>,
+    applied: &SortedSet<usize>,
     plain: &Verdict,
     ignored: Option<usize>,
 ) -> Settled {
@@ -81,21 +80,21 @@ pub(super) fn settle(
         .filter(|at| graph.entry(*at).is_recovery && plain.status[*at] == Status::Valid);
     let mut settled = Settled {
         exceptions: Exceptions {
-            kept: BTreeSet::new(),
+            kept: SortedSet::new(),
             protected: graph.closure(by_recovery),
             ignored,
         },
         verdict: plain.clone(),
-        voided: BTreeSet::new(),
+        voided: SortedSet::new(),
     };
-    let (mut released, mut pinned) = (BTreeSet::new(), BTreeSet::new());
+    let (mut released, mut pinned) = (SortedSet::new(), SortedSet::new());
     for round in 1..=MAX_ROUNDS {
         if round == MAX_ROUNDS {
             released.clear();
         }
         settled.exceptions.kept.clear();
         settled.verdict = plain.clone();
-        settled.keep_void(graph, &(applied - &released));
+        settled.keep_void(graph, &applied.difference(&released).copied().collect());
         // A decision is judged with the restrictions in force, so that an expelled node cannot confirm itself. It must
         // also remain valid without them.
         let status = &settled.verdict.status;
@@ -117,7 +116,7 @@ pub(super) fn settle(
 
 impl Settled {
     /// Keeps the void ones among `open`. That can void further ones.
-    fn keep_void(&mut self, graph: &Graph, open: &BTreeSet<usize>) {
+    fn keep_void(&mut self, graph: &Graph, open: &SortedSet<usize>) {
         for _ in 0..MAX_ROUNDS {
             let (kept, status) = (&mut self.exceptions.kept, &self.verdict.status);
             let before = kept.len();

@@ -1,8 +1,8 @@
 //! The members, tokens and credentials that follow from a log.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use starling_sorted::{SortedMap, SortedSet};
 use starling_types::trust::{
     Action, Credential, CredentialKind, Entry, EntryHash, GrantedLabels, Invite, KeyId, NodeRole,
     PROJECT_USERS, Upgrade, UserRole,
@@ -262,13 +262,13 @@ impl fmt::Display for Conflict {
 pub struct Roster {
     pub(super) mode: Mode,
     pub(super) genesis: Option<(EntryHash, [u8; 8])>,
-    pub(super) members: BTreeMap<NodeId, Membership>,
-    pub(super) ever_admins: BTreeSet<NodeId>,
-    pub(super) expelled: BTreeMap<NodeId, Expulsion>,
-    pub(super) suspended: BTreeMap<NodeId, Suspended>,
-    pub(super) invites: BTreeMap<KeyId, InviteState>,
-    pub(super) credentials: BTreeMap<KeyId, CredentialState>,
-    pub(super) isolated: BTreeMap<String, u32>,
+    pub(super) members: SortedMap<NodeId, Membership>,
+    pub(super) ever_admins: SortedSet<NodeId>,
+    pub(super) expelled: SortedMap<NodeId, Expulsion>,
+    pub(super) suspended: SortedMap<NodeId, Suspended>,
+    pub(super) invites: SortedMap<KeyId, InviteState>,
+    pub(super) credentials: SortedMap<KeyId, CredentialState>,
+    pub(super) isolated: SortedMap<String, u32>,
     pub(super) upgrade: Option<(EntryHash, Upgrade)>,
     pub(super) upgrade_halt: Option<String>,
     pub(super) recovery_key: Option<KeyId>,
@@ -297,7 +297,7 @@ impl Roster {
     }
 
     /// The projects that are isolated or have had a deployer. The jobs of a revoked deployer may still run.
-    pub fn restricted_projects(&self) -> BTreeSet<&str> {
+    pub fn restricted_projects(&self) -> SortedSet<&str> {
         let roles = self.credentials.values().map(|it| &it.credential.role);
         let deployed = roles.filter_map(|role| match role {
             UserRole::Deployer { projects, .. } => Some(projects),
@@ -361,27 +361,27 @@ impl Roster {
     }
 
     /// The members that the log lists.
-    pub const fn members(&self) -> &BTreeMap<NodeId, Membership> {
+    pub const fn members(&self) -> &SortedMap<NodeId, Membership> {
         &self.members
     }
 
     /// The expelled nodes.
-    pub const fn expelled(&self) -> &BTreeMap<NodeId, Expulsion> {
+    pub const fn expelled(&self) -> &SortedMap<NodeId, Expulsion> {
         &self.expelled
     }
 
     /// The nodes whose admission needs confirmation.
-    pub const fn suspended(&self) -> &BTreeMap<NodeId, Suspended> {
+    pub const fn suspended(&self) -> &SortedMap<NodeId, Suspended> {
         &self.suspended
     }
 
     /// All join tokens, including those that have ended.
-    pub const fn invites(&self) -> &BTreeMap<KeyId, InviteState> {
+    pub const fn invites(&self) -> &SortedMap<KeyId, InviteState> {
         &self.invites
     }
 
     /// All API credentials, including those that have ended.
-    pub const fn credentials(&self) -> &BTreeMap<KeyId, CredentialState> {
+    pub const fn credentials(&self) -> &SortedMap<KeyId, CredentialState> {
         &self.credentials
     }
 
@@ -415,7 +415,7 @@ impl Roster {
     }
 
     /// The isolated projects, with their user IDs.
-    pub const fn isolated(&self) -> &BTreeMap<String, u32> {
+    pub const fn isolated(&self) -> &SortedMap<String, u32> {
         &self.isolated
     }
 

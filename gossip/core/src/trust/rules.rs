@@ -6,8 +6,7 @@
 //! expulsion. Undecided entries are then taken in their order of arrival, and each that would close a cycle is dropped.
 //! A back-dated entry that arrives after the expulsion of its signer therefore changes nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_types::NodeId;
 use starling_types::trust::{Action, KeyId};
 
@@ -40,7 +39,7 @@ pub(super) struct Verdict {
 #[derive(Clone, Default)]
 pub(super) struct Exceptions {
     /// Restrictions that count against other entries even if they are void.
-    pub(super) kept: BTreeSet<usize>,
+    pub(super) kept: SortedSet<usize>,
     /// The entries that `retained` cannot void.
     pub(super) protected: EntrySet,
     /// An entry that counts as void.
@@ -53,23 +52,23 @@ pub(super) struct Rules<'a> {
     graph: &'a Graph,
     exceptions: &'a Exceptions,
     /// For each principal, the entries that expel, demote or replace it.
-    removals: BTreeMap<Principal, Vec<usize>>,
-    offers: BTreeMap<KeyId, Vec<usize>>,
+    removals: SortedMap<Principal, Vec<usize>>,
+    offers: SortedMap<KeyId, Vec<usize>>,
     /// The uses of each offer with their subjects, by rank.
-    uses: BTreeMap<KeyId, Vec<(usize, KeyId)>>,
+    uses: SortedMap<KeyId, Vec<(usize, KeyId)>>,
     /// The revocations of each offer, and the expulsions of nodes that joined with it.
-    revocations: BTreeMap<KeyId, Vec<usize>>,
+    revocations: SortedMap<KeyId, Vec<usize>>,
     /// The recovery keys that admins have set.
     first_keys: Vec<usize>,
 }
 
 /// The entries that one pass assumes to count against others.
 pub(super) struct Assumed {
-    removals: BTreeMap<Principal, Vec<usize>>,
-    revocations: BTreeMap<KeyId, Vec<usize>>,
+    removals: SortedMap<Principal, Vec<usize>>,
+    revocations: SortedMap<KeyId, Vec<usize>>,
     first_keys: Vec<usize>,
     /// For each use, the number of other subjects that used the offer before.
-    earlier_uses: BTreeMap<usize, usize>,
+    earlier_uses: SortedMap<usize, usize>,
 }
 
 impl Assumed {
@@ -87,13 +86,13 @@ impl<'a> Rules<'a> {
         let mut rules = Self {
             graph,
             exceptions,
-            removals: BTreeMap::new(),
-            offers: BTreeMap::new(),
-            uses: BTreeMap::new(),
-            revocations: BTreeMap::new(),
+            removals: SortedMap::new(),
+            offers: SortedMap::new(),
+            uses: SortedMap::new(),
+            revocations: SortedMap::new(),
             first_keys: Vec::new(),
         };
-        let mut admissions: BTreeMap<NodeId, Vec<(usize, KeyId)>> = BTreeMap::new();
+        let mut admissions: SortedMap<NodeId, Vec<(usize, KeyId)>> = SortedMap::new();
         for (at, entry) in graph.entries().enumerate() {
             if let Some(principal) = Principal::removed_by(entry) {
                 rules.removals.entry(principal).or_default().push(at);
@@ -122,10 +121,10 @@ impl<'a> Rules<'a> {
             }
         }
         for uses in rules.uses.values_mut() {
-            uses.sort_by_key(|(at, _)| graph.rank(*at));
+            uses.order_by_key(|(at, _)| graph.rank(*at));
         }
         for offers in rules.offers.values_mut() {
-            offers.sort_by_key(|at| graph.rank(*at));
+            offers.order_by_key(|at| graph.rank(*at));
         }
         rules
     }
@@ -143,7 +142,7 @@ impl<'a> Rules<'a> {
             };
         }
         // The recovery key outranks everything that arrived after the key was set.
-        undecided.sort_by_key(|at| match Principal::signer_of(self.graph.entry(*at)) {
+        undecided.order_by_key(|at| match Principal::signer_of(self.graph.entry(*at)) {
             key @ Principal::Recovery(_) => (self.graph.grants(key).first().copied(), *at),
             Principal::Node(_) => (Some(*at), *at),
         });
@@ -199,9 +198,9 @@ impl<'a> Rules<'a> {
                 |at: &usize| status[*at] == Status::Valid || self.exceptions.kept.contains(at);
             entries.filter(counts).collect()
         };
-        let mut earlier_uses = BTreeMap::new();
+        let mut earlier_uses = SortedMap::new();
         for uses in self.uses.values() {
-            let mut subjects = BTreeSet::new();
+            let mut subjects = SortedSet::new();
             for (at, subject) in uses {
                 let own = usize::from(subjects.contains(subject));
                 earlier_uses.insert(*at, subjects.len() - own);

@@ -103,7 +103,7 @@ fn an_idle_cluster_of_20_spends_less_than_1_kib_per_second_and_node() {
         .zip(&before)
         .map(|(now, then)| (now - then) / 60);
     let rates: Vec<u64> = rates.collect();
-    let mut kinds = std::collections::BTreeMap::<&str, u64>::new();
+    let mut kinds = starling_sorted::SortedMap::<&str, u64>::new();
     for ((_, kind), (bytes, _)) in &world.traffic {
         *kinds.entry(kind).or_default() += bytes / 60 / 20;
     }

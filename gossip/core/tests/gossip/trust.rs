@@ -371,7 +371,7 @@ fn an_unknown_action_is_kept_and_has_no_effect() {
         r: false,
         p: log.known(),
         t: Time(1),
-        a: encode(&std::collections::BTreeMap::from([("rotate", 1)])).into(),
+        a: encode(&starling_sorted::SortedMap::from([("rotate", 1)])).into(),
         later: 1,
     });
     let s = A.sign(&[b"starling membership entry 1\0".as_slice(), &body].concat());

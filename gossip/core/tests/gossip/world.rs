@@ -5,12 +5,12 @@
 
 #![allow(unreachable_pub)]
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha12Rng;
 use starling_gossip::{Gossip, GossipConfig, MemberState, Output, Seed};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_types::gossip::GossipMessage;
 use starling_types::sign::Signature;
 use starling_types::{NodeId, NodeStatic, Signer, Time};
@@ -79,10 +79,10 @@ pub struct Node {
     /// The number of address book saves.
     pub books: usize,
     /// Saved observations.
-    pub saved: BTreeMap<u64, Vec<u8>>,
+    pub saved: SortedMap<u64, Vec<u8>>,
     life: u32,
     paused: Option<Vec<Input>>,
-    linked: BTreeSet<usize>,
+    linked: SortedSet<usize>,
     woken: Option<Time>,
 }
 
@@ -94,10 +94,10 @@ impl Node {
             running: true,
             book: Vec::new(),
             books: 0,
-            saved: BTreeMap::new(),
+            saved: SortedMap::new(),
             life: 0,
             paused: None,
-            linked: BTreeSet::new(),
+            linked: SortedSet::new(),
             woken: None,
         }
     }
@@ -113,18 +113,18 @@ pub struct World {
     pub delay: (u64, u64),
     pub rng: ChaCha12Rng,
     /// Nodes behind NAT, which can dial but cannot be dialled.
-    pub hidden: BTreeSet<usize>,
+    pub hidden: SortedSet<usize>,
     /// Whether a resumed process sees its inputs before its clock.
     pub inputs_first: bool,
     /// Bytes and messages sent, by sender and kind.
-    pub traffic: BTreeMap<(usize, String), (u64, u64)>,
+    pub traffic: SortedMap<(usize, String), (u64, u64)>,
     config: GossipConfig,
     /// Which island each node is on; frames do not cross.
     island: Vec<u32>,
-    ids: BTreeMap<NodeId, usize>,
-    queue: BTreeMap<(Time, u64), Event>,
+    ids: SortedMap<NodeId, usize>,
+    queue: SortedMap<(Time, u64), Event>,
     seq: u64,
-    last: BTreeMap<(usize, usize), Time>,
+    last: SortedMap<(usize, usize), Time>,
 }
 
 impl World {
@@ -139,15 +139,15 @@ impl World {
             changes: Vec::new(),
             loss: 0.0,
             delay: (200, 2_000),
-            hidden: BTreeSet::new(),
+            hidden: SortedSet::new(),
             inputs_first: true,
-            traffic: BTreeMap::new(),
+            traffic: SortedMap::new(),
             config,
             island: vec![0; n],
             ids: ids.iter().enumerate().map(|(i, id)| (*id, i)).collect(),
-            queue: BTreeMap::new(),
+            queue: SortedMap::new(),
             seq: 0,
-            last: BTreeMap::new(),
+            last: SortedMap::new(),
             rng,
         };
         for (index, id) in ids.iter().enumerate() {

@@ -1,6 +1,5 @@
 //! Admission by a policy, with and without the secret.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use futures::FutureExt;
@@ -9,6 +8,7 @@ use starling_net::{
     AdmissionPolicy, Channel, ClusterId, ClusterSecret, NetConfig, NetEvent, Rejection, Route,
     Standing, is_relay_addr,
 };
+use starling_sorted::SortedMap;
 use starling_types::NodeId;
 use tokio::time::timeout;
 
@@ -18,7 +18,7 @@ use crate::common::{Node, SECRET, TEST_TIMEOUT, config};
 #[derive(Default)]
 struct List {
     secret: Mutex<Option<ClusterSecret>>,
-    peers: Mutex<BTreeMap<NodeId, Standing>>,
+    peers: Mutex<SortedMap<NodeId, Standing>>,
 }
 
 impl List {

@@ -1,9 +1,10 @@
 //! The aliases of a container in its networks, and the options of those networks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use core::net::IpAddr;
 use serde::{Deserialize, Serialize};
+use starling_sorted::{SortedMap, SortedSet};
 
 use super::{Runtime, each, is_host, is_word, shown};
 use crate::container::{MAX_LISTED, Transport};
@@ -141,7 +142,7 @@ impl NetworkOptions {
                 "list at most one IPv4 subnet and, with `ipv6 = true`, one IPv6 subnet",
             ));
         }
-        let mut assigned = BTreeSet::new();
+        let mut assigned = SortedSet::new();
         for (text, alias) in &self.addresses {
             let address = text.parse().ok().filter(|address| self.contains(*address));
             if !address.is_some_and(|it: IpAddr| assigned.insert((alias, it.is_ipv4()))) {
@@ -243,7 +244,7 @@ impl Runtime {
                 "write a host name, or NAME:PORT=TASK_PORT with an optional /udp, for example `web:80=8080`",
             )?;
             let aliases = texts.iter().filter_map(|text| Alias::parse(text));
-            let mut ports = BTreeMap::new();
+            let mut ports = SortedMap::new();
             for (name, map) in aliases.filter_map(|alias| Some((alias.name, alias.map?))) {
                 let key = (name.to_ascii_lowercase(), map.transport, map.port);
                 if *ports.entry(key).or_insert(map.task_port) != map.task_port {

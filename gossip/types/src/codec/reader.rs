@@ -459,13 +459,13 @@ impl<'de> VariantAccess<'de> for Access<'_, '_, 'de> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
 
     use proptest::collection::{btree_map, vec};
     use proptest::prelude::*;
     use serde::de::IgnoredAny;
     use serde::{Deserialize, Serialize};
     use serde_cbor::Value;
+    use starling_sorted::SortedMap;
 
     use crate::codec::{decode, decode_shared, encode};
 
@@ -482,7 +482,7 @@ mod tests {
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct Flattened {
         #[serde(flatten)]
-        rest: BTreeMap<String, bool>,
+        rest: SortedMap<String, bool>,
     }
 
     fn values() -> impl Strategy<Value = Value> {

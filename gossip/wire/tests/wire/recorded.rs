@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use starling_placement::{ClassId, NodeLoad, Resources};
+use starling_sorted::SortedMap;
 use starling_wire::job::{Partition, Reconcile};
 use starling_wire::jobs::{Ask, JobMessage, Phase, Progress, Refusal, Report};
 use starling_wire::replicas::{Acting, JobReplica, TaskEnd, TaskReplica};
@@ -435,7 +436,7 @@ fn this_version_encodes_its_recorded_frames() {
     // Later versions have only added lines to the first file.
     let name = "0.1.0.txt";
     let text = fs::read_to_string(recorded().join(name)).unwrap_or_default();
-    let known: BTreeMap<&str, Vec<u8>> = lines(&text).collect();
+    let known: SortedMap<&str, Vec<u8>> = lines(&text).collect();
     let mut missing = String::new();
     for (kind, message) in samples() {
         let frame = encode_frame(&message);

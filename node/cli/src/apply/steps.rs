@@ -7,6 +7,7 @@ use starling_api::Applied;
 use starling_deploy::Rollout;
 use starling_deploy::plan::Plan;
 use starling_deploy::plan::pipeline::{inputs, is_step, order, position};
+use starling_sorted::SortedSet;
 use starling_spec::Condition;
 
 use crate::error::CliError;
@@ -22,7 +23,7 @@ pub(super) async fn wait_for_steps(
     flags: &Submitting,
 ) -> Result<ExitCode, CliError> {
     let (client, wanted) = (rollout.deployer.client, &rollout.file.wanted.jobs);
-    let (mut failed, mut blocked) = (BTreeSet::new(), BTreeSet::new());
+    let (mut failed, mut blocked) = (SortedSet::new(), SortedSet::new());
     let (mut code, mut finished) = (0, Vec::new());
     for at in order(wanted)? {
         let one = &wanted[at];
@@ -61,7 +62,7 @@ pub(super) async fn wait_for_steps(
         }
     }
     if !blocked.is_empty() {
-        let names = |steps: &BTreeSet<usize>| {
+        let names = |steps: &SortedSet<usize>| {
             let names: Vec<_> = steps.iter().map(|at| wanted[*at].name()).collect();
             output::plain(&format!("`{}`", names.join("`, `")))
         };

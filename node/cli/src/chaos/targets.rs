@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use starling_api::{
     ApiError, Client, ClientError, JobDetail, TaskState, choose_node, clipped, codes,
 };
+use starling_sorted::SortedSet;
 
 use crate::error::CliError;
 use crate::resolve;
@@ -13,7 +14,7 @@ use crate::resolve;
 #[derive(Debug, Default)]
 pub(super) struct Targets {
     nodes: BTreeSet<String>,
-    tasks: BTreeSet<(String, String)>,
+    tasks: SortedSet<(String, String)>,
 }
 
 impl Targets {

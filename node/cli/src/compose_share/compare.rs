@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use serde_json::{Value, json};
+use starling_sorted::SortedSet;
 
 /// Service keys that Compose has resolved, or that `docs/reference/compose.md` lists as harmless.
 const NOT_COMPARED: [&str; 12] = [
@@ -122,10 +123,10 @@ impl<'a> Comparison<'a> {
         actual: impl Iterator<Item = String>,
         expected: impl IntoIterator<Item = String>,
     ) {
-        let expected: BTreeSet<_> = expected.into_iter().collect();
+        let expected: SortedSet<_> = expected.into_iter().collect();
         self.equal(
             field,
-            &json!(actual.collect::<BTreeSet<_>>()),
+            &json!(actual.collect::<SortedSet<_>>()),
             &json!(expected),
         );
     }
@@ -392,7 +393,7 @@ impl<'a> Comparison<'a> {
         );
         self.either("depends_on", "links");
         self.get("network_mode");
-        let mut after = BTreeSet::new();
+        let mut after = SortedSet::new();
         for (name, dependency) in group.iter().flat_map(|it| entries(&it["depends_on"])) {
             let (service, other) = (&self.model["services"][name], owner(self.model, name));
             let condition = match dependency["condition"].as_str() {

@@ -1,12 +1,12 @@
 //! The output of a project, and of the earlier versions of a service.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use starling_api::{Client, JobSummary};
+use starling_sorted::SortedMap;
 
 use super::{LogsArgs, exit_code, noted, print};
 use crate::error::CliError;
@@ -81,7 +81,8 @@ async fn follow(
     };
     // The number of tasks of each job that are or were followed.
     let finished = jobs.iter().filter(|job| job.state.is_over());
-    let mut seen: BTreeMap<String, u32> = finished.map(|job| (job.id.clone(), job.count)).collect();
+    let mut seen: SortedMap<String, u32> =
+        finished.map(|job| (job.id.clone(), job.count)).collect();
     let (mut streams, mut options, mut failed) = (FuturesUnordered::new(), args, false);
     loop {
         for job in jobs.iter().filter(|job| job.schedule.is_none()) {

@@ -1,12 +1,12 @@
 //! Sortable, filterable rows for each view.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
 
 use starling_api::text::qualified;
 use starling_api::{
     EventKind, HealthLevel, JobCondition, JobSummary, NodeState, ResidentView, TaskState, TaskView,
 };
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 
 use super::screen::{Data, View};
 use crate::output::{self, Tone};
@@ -148,7 +148,7 @@ pub(super) fn rows(
         Tone::Dim => 3,
         _ => 2,
     };
-    rows.sort_by(|one, two| {
+    rows.order_by(|one, two| {
         let order = group(one).cmp(&group(two));
         let order = order.then_with(|| one.cells[by].order(&two.cells[by]));
         let order = if reversed { order.reverse() } else { order };
@@ -277,7 +277,7 @@ fn tasks(data: &Data) -> Vec<Row> {
         }
     });
     let mut rows: Vec<Row> = rows.collect();
-    let placed: BTreeSet<&str> = data
+    let placed: SortedSet<&str> = data
         .residents
         .iter()
         .flat_map(|on| &on.tasks)
@@ -321,9 +321,9 @@ fn task_name(project: &str, name: &str, id: &str) -> Cell {
 
 /// Returns the class pairs, with the nodes on which both currently run.
 fn pairs(data: &Data) -> Vec<Row> {
-    let mut together: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
+    let mut together: SortedMap<(&str, &str), Vec<&str>> = SortedMap::new();
     for on in &data.residents {
-        let mut classes: BTreeMap<&str, u32> = BTreeMap::new();
+        let mut classes: SortedMap<&str, u32> = SortedMap::new();
         let of = |task: &ResidentView| !task.class.is_empty();
         for task in on.tasks.iter().filter(|task| of(task)) {
             *classes.entry(&task.class).or_default() += 1;

@@ -11,6 +11,7 @@ use starling_api::text::qualified;
 use starling_api::whatif::{Snapshot, SnapshotCopy, SnapshotJob, SnapshotTask, SnapshotVolume};
 use starling_api::{Event, EventKind, NodeRef, PartitionView, Silence};
 use starling_request::spec_from_request;
+use starling_sorted::{Order as _, SortedMap};
 use starling_types::link;
 
 /// The events that a scenario is built from.
@@ -113,7 +114,7 @@ pub(super) fn scenario(mut snapshot: Snapshot, history: &History) -> Scenario {
     let mut faults = reader.outages(&snapshot);
     faults.extend(reader.drains());
     reader.add_departures(&mut faults);
-    faults.sort_by_key(|fault| fault.from_ms);
+    faults.order_by_key(|fault| fault.from_ms);
     let now = snapshot.taken_at_ms;
     let first = faults.first().map_or(now, |it| it.from_ms);
     let began = first.saturating_sub(LEAD_MS);
@@ -181,7 +182,7 @@ fn detection_ms(
         let time = Duration::try_from_secs_f64(it.rtt_ms? / 1e3).ok()?;
         Some([((&it.from, &it.to), time), ((&it.to, &it.from), time)])
     });
-    let round_trips: BTreeMap<_, _> = links.flatten().collect();
+    let round_trips: SortedMap<_, _> = links.flatten().collect();
     let observers = || snapshot.nodes.iter().filter(|it| is_observer(&it.name));
     let lost = snapshot.nodes.iter().filter(|it| lost.contains(&it.name));
     let pairs = lost.flat_map(|node| observers().map(move |observer| (node, observer)));
@@ -446,7 +447,7 @@ impl<'a> Reader<'a> {
     /// Puts each task on the node where it was at a time, which its next event names. Returns whether a task was
     /// preempted or replaced since.
     fn rewind(&mut self, job: &mut SnapshotJob, to_ms: u64) -> bool {
-        let mut by_task: BTreeMap<u32, Vec<&'a Event>> = BTreeMap::new();
+        let mut by_task: SortedMap<u32, Vec<&'a Event>> = SortedMap::new();
         for event in self.history.events.iter().filter(|it| it.at_ms >= to_ms) {
             let task = event.task.as_ref().and_then(|it| it.split_once('.'));
             if let Some(Ok(index)) = task.filter(|it| it.0 == job.id).map(|it| it.1.parse()) {
@@ -480,7 +481,7 @@ impl<'a> Reader<'a> {
             job.tasks
                 .extend(node.map(|node| SnapshotTask { node, ..task }));
         }
-        job.tasks.sort_by_key(|task| task.index);
+        job.tasks.order_by_key(|task| task.index);
         job.pending = u32::try_from(count.saturating_sub(job.tasks.len())).unwrap_or(u32::MAX);
         if job.pending > 0 {
             let job = label(job);

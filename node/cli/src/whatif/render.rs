@@ -1,9 +1,8 @@
 //! Predictions as text.
 
-use std::collections::BTreeSet;
-
 use starling_api::text::span;
 use starling_api::whatif::{PredictedOutcome, Prediction, Weakness};
+use starling_sorted::SortedSet;
 
 use crate::output::{Page, Style, Tone, count, plain};
 use crate::table::Rows;
@@ -30,7 +29,7 @@ pub(super) fn prediction(prediction: &Prediction, style: Style) -> String {
     blocks.join("\n\n")
 }
 
-fn unchecked(prediction: &Prediction) -> BTreeSet<&String> {
+fn unchecked(prediction: &Prediction) -> SortedSet<&String> {
     prediction
         .outcome
         .iter()

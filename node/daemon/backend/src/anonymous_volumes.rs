@@ -1,12 +1,12 @@
 //! Deleting the anonymous volumes of jobs that are gone.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_api::JobSummary;
 use starling_engine::Engine;
 use starling_gossip::MemberState;
 use starling_http::Backend as _;
+use starling_sorted::SortedMap;
 use starling_wire::JobId;
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ const INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_s
 /// Deletes unused anonymous volumes of this node. `retention` is the time for which finished jobs are remembered.
 pub(crate) async fn remove_anonymous_volumes(cluster: &Cluster, retention: Duration) {
     let containers = cluster.contents.containers();
-    let mut idle_since: BTreeMap<JobId, Instant> = BTreeMap::new();
+    let mut idle_since: SortedMap<JobId, Instant> = SortedMap::new();
     loop {
         tokio::time::sleep((retention / 16).clamp(INTERVAL.0, INTERVAL.1)).await;
         let idle = containers.jobs_with_idle_volumes();
@@ -34,7 +34,7 @@ pub(crate) async fn remove_anonymous_volumes(cluster: &Cluster, retention: Durat
         else {
             continue;
         };
-        let known: BTreeMap<&str, &JobSummary> =
+        let known: SortedMap<&str, &JobSummary> =
             jobs.items.iter().map(|job| (&*job.id, job)).collect();
         for job in idle {
             let since = idle_since.entry(job).or_insert_with(Instant::now);

@@ -21,6 +21,7 @@ use starling_http::backend::OfferAnswer;
 use starling_http::{Backend, JobRef, Listeners, LogsOf, StopTarget, TaskRef, VolumeChange};
 use starling_peer::batch::BatchRequest;
 use starling_peer::call;
+use starling_sorted::Order as _;
 use starling_trust::users::Users;
 use starling_views::merge_jobs::merge_jobs_by_owner;
 use starling_views::partitions::partitions;
@@ -124,7 +125,7 @@ impl Backend for Cluster {
             .map(|(node, jobs)| (node.to_string(), jobs));
         let reports = std::iter::once((self.me.id.clone(), local)).chain(remote);
         let mut items = merge_jobs_by_owner(reports);
-        items.sort_by(|a, b| (b.submitted_at_ms, &b.id).cmp(&(a.submitted_at_ms, &a.id)));
+        items.order_by(|a, b| (b.submitted_at_ms, &b.id).cmp(&(a.submitted_at_ms, &a.id)));
         runs::add_last_runs(&mut items);
         self.add_checks_to_jobs(&mut items, responsive).await;
         Ok(Answer { items, silent })
@@ -438,7 +439,7 @@ impl Backend for Cluster {
         let (remote, silent) = remote?;
         let remote = remote.into_iter().map(|(_, residents)| residents);
         let mut items: Vec<ResidentsView> = std::iter::once(local?).chain(remote).collect();
-        items.sort_by(|a, b| (&a.node.name, &a.node.id).cmp(&(&b.node.name, &b.node.id)));
+        items.order_by(|a, b| (&a.node.name, &a.node.id).cmp(&(&b.node.name, &b.node.id)));
         Ok(Answer { items, silent })
     }
 

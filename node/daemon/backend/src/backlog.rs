@@ -1,6 +1,5 @@
 //! Reads the queues of the jobs with a `backlog` target. The acting owner asks a host of the queue's service.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_api::{ApiError, clipped, codes};
@@ -8,6 +7,7 @@ use starling_engine::sizing::SizingInput;
 use starling_engine::{Engine, JobState};
 use starling_exec::{CommandOutput, Dialogue, Typed};
 use starling_peer::PeerRequest;
+use starling_sorted::SortedMap;
 use starling_wire::sizing::TargetSource;
 use starling_wire::{Epoch, JobId, TaskId};
 use tokio::sync::mpsc;
@@ -122,7 +122,7 @@ impl NodeService {
 }
 
 /// The project and the source of each job whose backlog this node reads.
-fn due(engine: &Engine) -> BTreeMap<JobId, (String, Box<TargetSource>)> {
+fn due(engine: &Engine) -> SortedMap<JobId, (String, Box<TargetSource>)> {
     let jobs = engine.jobs().filter(|job| {
         job.state == JobState::Active
             && job.spec.sizing.has_backlog()
@@ -141,7 +141,7 @@ fn due(engine: &Engine) -> BTreeMap<JobId, (String, Box<TargetSource>)> {
 impl Cluster {
     /// Gives the engine the backlogs of its jobs. Never returns.
     pub async fn watch_backlogs(self) {
-        let (mut readers, mut pace) = (BTreeMap::new(), self.local.handle.pace());
+        let (mut readers, mut pace) = (SortedMap::new(), self.local.handle.pace());
         loop {
             pace.next(READ_INTERVAL, false).await;
             let Ok(due) = self.local.read(due).await else {
@@ -150,7 +150,9 @@ impl Cluster {
             readers.retain(|job, _| due.contains_key(job));
             for (job, source) in due {
                 readers.entry(job).or_insert_with(|| {
-                    AbortOnDropHandle::new(tokio::spawn(self.clone().watch_backlog(job, source)))
+                    AbortOnDropHandle::new(starling_spawn::spawn(
+                        self.clone().watch_backlog(job, source),
+                    ))
                 });
             }
         }

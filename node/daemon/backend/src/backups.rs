@@ -7,7 +7,6 @@ mod progress;
 mod restore;
 mod run;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +29,7 @@ use starling_backup::schedule::{
 use starling_engine::Engine;
 use starling_http::backend::backups::Backups;
 use starling_peer::backup::{Confidential, Operation};
+use starling_sorted::SortedMap;
 use starling_views::views::node_ref;
 use starling_wire::{NodeId, codec};
 use tokio::sync::Notify;
@@ -53,7 +53,7 @@ struct Shared {
     turn: Arc<tokio::sync::Mutex<()>>,
     cancelled: Notify,
     /// By snapshot, because each manifest takes a call of restic. `None` for a fragment.
-    manifests: Mutex<BTreeMap<String, Option<(Commit, BackupView)>>>,
+    manifests: Mutex<SortedMap<String, Option<(Commit, BackupView)>>>,
     /// On a holder of the settings, the last state of all admins.
     state: Mutex<Option<State>>,
 }
@@ -84,7 +84,7 @@ impl BackupService {
         let after = self.journal();
         if after != before {
             // Fails only when the Tokio runtime shuts down.
-            let _ = tokio::task::spawn_blocking(move || after.write(&data_dir)).await;
+            let _ = starling_spawn::spawn_blocking(move || after.write(&data_dir)).await;
         }
     }
 

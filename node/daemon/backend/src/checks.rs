@@ -1,10 +1,9 @@
 //! Adds the results of failing checks to views. Only the hosts of the tasks have them.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use futures::future::join_all;
 use starling_api::{JobSummary, TaskState, TaskView};
 use starling_peer::call;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{NodeId, TaskId};
 
 use crate::{Cluster, NodeService, Owner};
@@ -12,7 +11,7 @@ use crate::{Cluster, NodeService, Owner};
 /// Maximum number of nodes that are asked for one view.
 const MAX_HOSTS: usize = 64;
 
-type Failures = BTreeMap<TaskId, String>;
+type Failures = SortedMap<TaskId, String>;
 
 impl NodeService {
     pub(crate) fn failed_checks(&self) -> Vec<(TaskId, String)> {
@@ -71,7 +70,7 @@ impl Cluster {
 
     pub(crate) async fn add_checks_to_tasks(&self, tasks: &mut [TaskView]) -> Failures {
         let unready = tasks.iter().filter(|it| is_unready(it));
-        let hosts: BTreeSet<NodeId> = unready
+        let hosts: SortedSet<NodeId> = unready
             .filter_map(|it| it.node.as_ref()?.id.parse().ok())
             .collect();
         let failures = self.failures_on(Vec::from_iter(hosts)).await;

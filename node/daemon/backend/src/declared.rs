@@ -1,6 +1,5 @@
 //! Declarations of projects: prepares definitions for the engine, and answers from its table.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -17,6 +16,7 @@ use starling_http::backend::projects::{
 use starling_placement::Amounts;
 use starling_placement::fairness::DEFAULT_WEIGHT;
 use starling_request::{project_settings, request_from_spec, spec_from_request};
+use starling_sorted::SortedMap;
 use starling_views::declared as views;
 use starling_wire::declared::{Name, Transition};
 use starling_wire::{Digest, JobId, JobSpec};
@@ -165,7 +165,7 @@ impl Cluster {
             changes,
             quotas: requested,
         } = proposal;
-        let mut quotas = BTreeMap::new();
+        let mut quotas = SortedMap::new();
         for (name, quota) in requested {
             let change = SetProject {
                 name,

@@ -1,6 +1,5 @@
 //! Exec sessions in this node's tasks, requested here or through another node. Each session emits an event.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
@@ -15,6 +14,7 @@ use starling_exec::{CommandOutput, Dialogue, Executors, Size, Typed, forward_por
 use starling_http::TaskRef;
 use starling_peer::call;
 use starling_services::task_port::Port;
+use starling_sorted::SortedMap;
 use starling_views::{names, views};
 use starling_wire::{NodeId, TaskId, Transport};
 use tokio::sync::mpsc;
@@ -37,7 +37,7 @@ pub struct Sessions {
     pub(crate) executors: Executors,
     /// Whether exec is enabled.
     pub(crate) allows: bool,
-    open: Arc<Mutex<BTreeMap<u64, mpsc::Sender<Typed>>>>,
+    open: Arc<Mutex<SortedMap<u64, mpsc::Sender<Typed>>>>,
 }
 
 /// Removes a session when its output stream is dropped.
@@ -222,7 +222,7 @@ fn output_stream(
         })
     });
     // The output channel closes when the command exits, so the exit code is the last item.
-    let driven = AbortOnDropHandle::new(tokio::spawn(ended));
+    let driven = AbortOnDropHandle::new(starling_spawn::spawn(ended));
     let last = stream::once(async move {
         let _open = open;
         let cancelled = |_| Err(ApiError::internal("the command was aborted"));

@@ -1,9 +1,8 @@
 //! The jobs whose variables and files a node has had, for `expel`.
 
-use std::collections::BTreeMap;
-
 use starling_api::{ApiError, NodeRef, TrustChanged};
 use starling_peer::call;
+use starling_sorted::SortedMap;
 use starling_views::exposure::jobs_of;
 use starling_wire::NodeId;
 
@@ -13,7 +12,7 @@ use super::Cluster;
 #[derive(Default)]
 pub(crate) struct ExposedJobs {
     /// By name, whether that is certain.
-    jobs: BTreeMap<String, bool>,
+    jobs: SortedMap<String, bool>,
     /// The other nodes that did not list theirs.
     silent: Vec<NodeRef>,
 }
@@ -41,7 +40,7 @@ impl Cluster {
         let own = self.local.read(move |engine| jobs_of(engine, node)).await?;
         let (others, mut silent) = self.ask_all(&call::JobsOf(node)).await?;
         silent.retain(|it| it.id != node.to_string());
-        let mut jobs = BTreeMap::new();
+        let mut jobs = SortedMap::new();
         let lists = others.into_iter().map(|(_, list)| list);
         for (name, is_certain) in lists.flatten().chain(own) {
             *jobs.entry(name).or_default() |= is_certain;

@@ -1,12 +1,12 @@
 //! Translates a fault request into one part per affected node.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_api::{
     ApiError, CHAOS_LABEL, Fault, FaultRequest, NodeRef, NodeState, NodeView, choose_node, codes,
 };
 use starling_peer::faults::{Block, FaultEffect, NoLink, Part};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{NodeId, TaskId};
 
 /// Maximum number of faults per request.
@@ -23,7 +23,7 @@ const MAX_NAMED: usize = 5;
 /// The parts of each node.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Plan {
-    pub parts: BTreeMap<NodeId, Vec<Part>>,
+    pub parts: SortedMap<NodeId, Vec<Part>>,
     /// Live nodes that do not allow faults.
     pub spared: Vec<NodeRef>,
 }
@@ -51,7 +51,7 @@ pub(crate) fn plan(
         nodes.iter().filter(is_live).partition(|node| allows(node));
     let all: Vec<Site> = allowing.into_iter().filter_map(site).collect();
     let mut plan = Plan {
-        parts: BTreeMap::new(),
+        parts: SortedMap::new(),
         spared: spared.into_iter().map(NodeView::reference).collect(),
     };
     for (at, fault) in faults.iter().enumerate() {
@@ -127,7 +127,7 @@ fn site(node: &NodeView) -> Option<Site> {
 }
 
 /// The targeted tasks, by node.
-type Hosts = BTreeMap<NodeId, (Site, BTreeSet<TaskId>)>;
+type Hosts = SortedMap<NodeId, (Site, SortedSet<TaskId>)>;
 
 /// Resolves the targets: whole nodes and, for a kill or a pause, tasks as `NODE:TASK`.
 fn find_targets(fault: &FaultRequest, nodes: &[NodeView]) -> Result<(Vec<Site>, Hosts), ApiError> {
@@ -144,7 +144,7 @@ fn find_targets(fault: &FaultRequest, nodes: &[NodeView]) -> Result<(Vec<Site>, 
         for site in find(&[node.to_owned()], nodes)? {
             hosts
                 .entry(site.id)
-                .or_insert_with(|| (site, BTreeSet::new()))
+                .or_insert_with(|| (site, SortedSet::new()))
                 .1
                 .insert(task);
         }
@@ -152,7 +152,7 @@ fn find_targets(fault: &FaultRequest, nodes: &[NodeView]) -> Result<(Vec<Site>, 
     Ok((find(&whole, nodes)?, hosts))
 }
 
-fn task_fault(fault: &Fault, tasks: BTreeSet<TaskId>) -> (FaultEffect, String) {
+fn task_fault(fault: &Fault, tasks: SortedSet<TaskId>) -> (FaultEffect, String) {
     let plural = if tasks.len() == 1 { "" } else { "s" };
     let tasks_text = format!("{} task{plural}", tasks.len());
     match fault {
@@ -200,12 +200,12 @@ fn check(fault: &Fault, field: &str) -> Result<(), ApiError> {
 }
 
 fn without(all: &[Site], some: &[Site]) -> Vec<Site> {
-    let some: BTreeSet<NodeId> = some.iter().map(|site| site.id).collect();
+    let some: SortedSet<NodeId> = some.iter().map(|site| site.id).collect();
     let rest = all.iter().filter(|site| !some.contains(&site.id));
     rest.cloned().collect()
 }
 
-fn ids(sites: &[Site]) -> BTreeSet<NodeId> {
+fn ids(sites: &[Site]) -> SortedSet<NodeId> {
     sites.iter().map(|site| site.id).collect()
 }
 

@@ -6,6 +6,7 @@ use starling_api::{Answer, ApiError, FaultRequest, FaultView, FaultsView, NodeRe
 use starling_gossip::MemberState;
 use starling_peer::PeerRequest;
 use starling_peer::call::{self, Call};
+use starling_sorted::Order as _;
 use starling_views::views;
 use starling_wire::NodeId;
 
@@ -92,7 +93,7 @@ impl Cluster {
 }
 
 fn sort(faults: &mut [FaultView]) {
-    faults.sort_by(|a, b| {
+    faults.order_by(|a, b| {
         (a.begins_at_ms, &a.node.name, &a.what).cmp(&(b.begins_at_ms, &b.node.name, &b.what))
     });
 }

@@ -1,9 +1,9 @@
 //! Deletes the output of expired jobs. Once no node has a job's record, its output cannot be requested.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_peer::call;
+use starling_sorted::SortedSet;
 use starling_wire::JobId;
 
 use super::anonymous_volumes::remove_anonymous_volumes;
@@ -35,7 +35,7 @@ async fn remove_logs(cluster: &Cluster, retention: Duration) {
             written.elapsed().is_ok_and(|age| age > retention)
         });
         let jobs: Vec<JobId> = old.map(|(job, _)| job).collect();
-        let mut forgotten = BTreeSet::new();
+        let mut forgotten = SortedSet::new();
         for jobs in jobs.chunks(MAX_JOBS_PER_REQUEST) {
             forgotten.extend(unknown(cluster, jobs).await.unwrap_or_default());
         }
@@ -44,9 +44,9 @@ async fn remove_logs(cluster: &Cluster, retention: Duration) {
 }
 
 /// The subset of `jobs` that no member knows. `None` if any member does not respond.
-async fn unknown(cluster: &Cluster, jobs: &[JobId]) -> Option<BTreeSet<JobId>> {
+async fn unknown(cluster: &Cluster, jobs: &[JobId]) -> Option<SortedSet<JobId>> {
     let known = cluster.local.known(jobs.to_vec()).await.ok()?;
-    let mut left: BTreeSet<JobId> = jobs.iter().copied().collect();
+    let mut left: SortedSet<JobId> = jobs.iter().copied().collect();
     left.retain(|job| !known.contains(job));
     let others = cluster.others().await.ok()?;
     if others.len() >= MAX_MEMBERS {

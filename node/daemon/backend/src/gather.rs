@@ -1,6 +1,6 @@
 //! Merges the events of all members into one stream, which continues while members join, leave and return.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::pin::Pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,6 +9,7 @@ use futures::stream::{self, SelectAll};
 use futures::{FutureExt, Stream, StreamExt};
 use starling_api::{ApiError, Event, EventKind, ItemStream};
 use starling_peer::call;
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_wire::NodeId;
 use tokio::time::{Interval, MissedTickBehavior};
 
@@ -87,7 +88,7 @@ pub(crate) async fn retained_events(
             events.push(event);
         }
     }
-    events.sort_by_key(|event| (event.at_ms, event.seq));
+    events.order_by_key(|event| (event.at_ms, event.seq));
     Ok(Box::pin(stream::iter(events.into_iter().map(Ok))))
 }
 
@@ -97,9 +98,9 @@ pub(crate) struct Gather {
     me: NodeId,
     streams: SelectAll<Pin<Box<dyn Stream<Item = MemberEvent> + Send>>>,
     /// The members that have a stream in `streams`.
-    subscribed: BTreeSet<NodeId>,
+    subscribed: SortedSet<NodeId>,
     /// Sequence number and time of each member's last event.
-    last: BTreeMap<NodeId, (u64, u64)>,
+    last: SortedMap<NodeId, (u64, u64)>,
     finished: FinishFilter,
     /// Earlier events are omitted. In milliseconds since 1970.
     since_ms: u64,
@@ -125,8 +126,8 @@ impl Gather {
             cluster,
             me,
             streams: SelectAll::new(),
-            subscribed: BTreeSet::new(),
-            last: BTreeMap::new(),
+            subscribed: SortedSet::new(),
+            last: SortedMap::new(),
             finished: FinishFilter::default(),
             since_ms: if new_only { now } else { since_ms },
             resubscribe,

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use starling_api::{ApiError, ImageStatus, JobDetail, PullPolicy};
 use starling_exec::processors_for;
 use starling_http::JobRef;
+use starling_sorted::SortedSet;
 use starling_transfer::Offer;
 use starling_views::images::{from_view, view};
 use starling_wire::{Container, ImageId, JobSpec, Pull, Restart, Step};
@@ -93,7 +94,7 @@ impl Previous {
 fn choose(found: &[Candidate], previous: Option<&Previous>) -> Vec<(ImageId, bool)> {
     let recorded = previous.map_or(&[][..], |previous| &previous.ids);
     let images = found.iter().map(|it| &it.image).chain(recorded);
-    let archs: BTreeSet<&str> = images.map(|image| image.arch.as_str()).collect();
+    let archs: SortedSet<&str> = images.map(|image| image.arch.as_str()).collect();
     let choose_for = |arch: &str| {
         let all = || found.iter().filter(|it| it.image.arch == arch);
         let recorded = recorded.iter().find(|id| id.arch == arch);
@@ -153,7 +154,7 @@ fn processors(offers: &[(String, Offer)]) -> Vec<String> {
         return Vec::new();
     }
     let processors = offers.flat_map(|offer| processors_for(&offer.arch));
-    processors.collect::<BTreeSet<_>>().into_iter().collect()
+    processors.collect::<SortedSet<_>>().into_iter().collect()
 }
 
 /// The paths at which the images declare a volume and the container mounts nothing.

@@ -1,7 +1,6 @@
 //! The output of a job's tasks, gathered with one request per node. A followed task stays followed when it restarts or
 //! is rescheduled.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_api::{
@@ -13,6 +12,7 @@ pub(crate) use starling_peer::attempts::not_run;
 use starling_peer::attempts::{Source, is_between_attempts};
 use starling_peer::call;
 use starling_peer::logs::{LogQuery, LogRange};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_units::Backoff;
 use starling_wire::{Epoch, JobId, NodeId, TaskId};
 use tokio::sync::mpsc;
@@ -96,7 +96,7 @@ impl Cluster {
             options,
             pieces,
         };
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             // Fails only if the client has disconnected.
             let _ = if follow {
                 asked.follow(tasks).await
@@ -163,7 +163,7 @@ impl LogRequest {
                 Ok(located) => located,
                 Err(error) => return self.emit(Err(error)).await,
             };
-            let mut by_node: BTreeMap<&str, (&NodeRef, Vec<LogRange>)> = BTreeMap::new();
+            let mut by_node: SortedMap<&str, (&NodeRef, Vec<LogRange>)> = SortedMap::new();
             for (view, source) in &located {
                 if let Ok(Source { node, epoch, .. }) = source {
                     let (_, requested) = by_node.entry(&node.id).or_insert((node, Vec::new()));
@@ -177,7 +177,7 @@ impl LogRequest {
                 )
             });
             let opened = futures::future::join_all(opened).await;
-            let mut streams: BTreeMap<&str, _> = opened.into_iter().collect();
+            let mut streams: SortedMap<&str, _> = opened.into_iter().collect();
             for (view, source) in &located {
                 let problem = match source {
                     Err(error) => Some(error.clone()),
@@ -221,7 +221,7 @@ impl LogRequest {
     /// Starts tasks that wait for their next attempt with the output of the last one. Errors are left to `refresh`.
     async fn start_with_last_attempts(
         &self,
-        readings: &mut BTreeMap<u32, Reading>,
+        readings: &mut SortedMap<u32, Reading>,
     ) -> Result<(), ApiError> {
         let fresh = readings.iter().filter(|(_, reading)| reading.epoch == 0);
         let indexes = fresh.map(|(index, _)| *index).collect();
@@ -255,10 +255,10 @@ impl LogRequest {
             };
             (task.index, reading)
         };
-        let mut readings: BTreeMap<u32, Reading> = tasks.into_iter().map(begin).collect();
+        let mut readings: SortedMap<u32, Reading> = tasks.into_iter().map(begin).collect();
         let _ = self.start_with_last_attempts(&mut readings).await;
         let mut streams = StreamMap::new();
-        let mut open: BTreeSet<(u32, Epoch)> = BTreeSet::new();
+        let mut open: SortedSet<(u32, Epoch)> = SortedSet::new();
         let mut pause = POLL_INTERVAL_RANGE.first;
         let mut lost: Option<Instant> = None;
         loop {
@@ -294,7 +294,7 @@ impl LogRequest {
     /// Refreshes the tasks' placements. Removes and returns the tasks that have finished and are fully read.
     async fn refresh(
         &mut self,
-        readings: &mut BTreeMap<u32, Reading>,
+        readings: &mut SortedMap<u32, Reading>,
     ) -> Result<Vec<(u32, Reading)>, ApiError> {
         let indexes = readings.keys().copied().collect();
         let found = self
@@ -336,11 +336,11 @@ impl LogRequest {
     /// Opens one stream per node for all of its unread tasks. Reopens the stream if a task was added.
     async fn open(
         &self,
-        readings: &mut BTreeMap<u32, Reading>,
+        readings: &mut SortedMap<u32, Reading>,
         streams: &mut StreamMap<String, ItemStream<LogEntry>>,
-        open: &mut BTreeSet<(u32, Epoch)>,
+        open: &mut SortedSet<(u32, Epoch)>,
     ) {
-        let mut by_node: BTreeMap<String, (NodeRef, Vec<LogRange>, bool)> = BTreeMap::new();
+        let mut by_node: SortedMap<String, (NodeRef, Vec<LogRange>, bool)> = SortedMap::new();
         for (index, reading) in readings.iter() {
             if let Some(node) = reading.node.as_ref().filter(|_| !reading.complete) {
                 let is_open =
@@ -370,7 +370,7 @@ impl LogRequest {
     /// Forwards output until the deadline or a stream error. Returns true early if a task's output ends.
     async fn listen(
         &self,
-        readings: &mut BTreeMap<u32, Reading>,
+        readings: &mut SortedMap<u32, Reading>,
         streams: &mut StreamMap<String, ItemStream<LogEntry>>,
         deadline: Instant,
     ) -> Result<bool, Disconnected> {
@@ -443,7 +443,7 @@ impl Reading {
 }
 
 /// Marks the tasks on a node as unreachable.
-fn mark_unreachable(readings: &mut BTreeMap<u32, Reading>, id: &str, error: &ApiError) {
+fn mark_unreachable(readings: &mut SortedMap<u32, Reading>, id: &str, error: &ApiError) {
     for reading in readings.values_mut() {
         if let Some(node) = &reading.node
             && node.id == id

@@ -4,6 +4,7 @@ use starling_api::{Answer, ApiError, LinkRoute, LinkView};
 use starling_engine::Engine;
 use starling_local::handle::Unavailable;
 use starling_net::{PeerStatus, Route};
+use starling_sorted::Order as _;
 use starling_views::views::node_ref;
 
 use crate::Cluster;
@@ -19,7 +20,7 @@ impl Cluster {
             known.map(|status| view(engine, status)).collect()
         };
         let mut links: Vec<LinkView> = self.local.read(views).await?;
-        links.sort_by(|a, b| (&a.node.name, &a.node.id).cmp(&(&b.node.name, &b.node.id)));
+        links.order_by(|a, b| (&a.node.name, &a.node.id).cmp(&(&b.node.name, &b.node.id)));
         Ok(Answer::complete(links))
     }
 }

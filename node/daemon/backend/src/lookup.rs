@@ -7,6 +7,7 @@ use starling_engine::Engine;
 use starling_gossip::MemberState;
 use starling_http::{JobRef, TaskRef};
 use starling_peer::call::{self, Call};
+use starling_sorted::Order as _;
 use starling_trust::members::check_job_lists;
 use starling_views::merge_jobs::merge_jobs_by_owner;
 use starling_views::views;
@@ -176,7 +177,7 @@ impl Cluster {
         let request = call::Job { id, tasks: false };
         let (mut answers, _) = self.ask_all(&request).await?;
         let roster = self.local.handle.roster();
-        answers.sort_by_key(|(node, _)| !roster.borrow().is_admin(node));
+        answers.order_by_key(|(node, _)| !roster.borrow().is_admin(node));
         let mut owners = answers
             .iter()
             .filter_map(|(_, job)| parse(&job.as_ref()?.summary.owner).ok());

@@ -138,7 +138,7 @@ impl NodeService {
     ) -> Result<Option<WhyView>, ApiError> {
         let history = self.handle.events.history().clone();
         history.flush().await;
-        let why = tokio::task::spawn_blocking(move || history.why(&task.to_string(), at_ms));
+        let why = starling_spawn::spawn_blocking(move || history.why(&task.to_string(), at_ms));
         why.await
             .map_err(|error| ApiError::internal(error.to_string()))
     }
@@ -146,7 +146,7 @@ impl NodeService {
     /// The tasks on this node, with their measurements.
     pub(crate) async fn residents(&self) -> Result<ResidentsView, ApiError> {
         let pids = self.pids.clone();
-        let memory = tokio::task::spawn_blocking(move || task_memory(&pids));
+        let memory = starling_spawn::spawn_blocking(move || task_memory(&pids));
         let memory = memory.await.unwrap_or_default().into_iter();
         let memory: BTreeMap<String, u64> = memory
             .map(|(task, _, bytes)| (task.to_string(), bytes))
@@ -192,7 +192,7 @@ fn older(history: History, since_ms: u64, before: u64) -> ItemStream<Event> {
     });
     let events = files.flatten().then(move |path| async move {
         let in_range = move |event: &Event| event.seq < before && event.at_ms >= since_ms;
-        let events = tokio::task::spawn_blocking(move || {
+        let events = starling_spawn::spawn_blocking(move || {
             let events = history::read(&path, |_| true).map(|record| record.event);
             events.filter(in_range).collect::<Vec<_>>()
         });

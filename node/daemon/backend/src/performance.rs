@@ -11,6 +11,7 @@ use starling_http::JobRef;
 use starling_peer::{PeerRequest, call};
 use starling_request::{is_retarget, spec_from_request};
 use starling_services::RecentRequests;
+use starling_sorted::Order as _;
 use starling_views::performance;
 use starling_wire::declared::Verb;
 use starling_wire::{JobId, JobSpec};
@@ -83,7 +84,7 @@ impl Cluster {
             // Either the job does not exist, or its owners are silent.
             None => self.find(job).await.map(|_| PerformanceView::default())?,
         };
-        tasks.sort_by_key(|task| task.index);
+        tasks.order_by_key(|task| task.index);
         (view.job, view.requests) = (id.to_string(), requests_view(&requests));
         (view.suggested, view.tasks) = (performance::suggested(&tasks), tasks);
         view.silent = remote.silent;

@@ -3,7 +3,6 @@
 //! A node reserves a deployer's new hosts before it asks the other admins, so of two concurrent requests at least one
 //! sees the other.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::join_all;
@@ -12,6 +11,7 @@ use starling_api::{ApiError, NodeRef};
 use starling_engine::Engine;
 use starling_http::backend::projects::{HostReservation, ProjectHost};
 use starling_peer::call::{self, PendingHostList};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::NodeId;
 use starling_wire::replicas::MAX_OWNERS;
 
@@ -19,7 +19,7 @@ use crate::{Cluster, NodeService};
 
 /// The hosts of each request in progress on this node.
 #[derive(Clone, Debug, Default)]
-pub struct ReservedHosts(Arc<Mutex<BTreeMap<u64, Vec<ProjectHost>>>>);
+pub struct ReservedHosts(Arc<Mutex<SortedMap<u64, Vec<ProjectHost>>>>);
 
 /// Reserves the hosts of a request until dropped.
 struct Guard(ReservedHosts, u64);
@@ -41,7 +41,7 @@ impl Drop for Guard {
 
 /// The hosts of the declared services that should run. Their jobs may not exist yet.
 fn declared_hosts(engine: &Engine) -> Vec<ProjectHost> {
-    let (table, mut hosts) = (engine.declarations(), BTreeSet::new());
+    let (table, mut hosts) = (engine.declarations(), SortedSet::new());
     let goals = table.services(None).filter_map(|it| table.goal(it));
     for goal in goals.filter(|goal| goal.runs) {
         let names = goal.spec.published();
@@ -73,7 +73,7 @@ impl Cluster {
         let guard = self.local.reserved_hosts.reserve(hosts);
         let (mut reserved, mut declared) = self.local.pending_hosts().await?;
         let others = self.other_admins().await?;
-        let reachable: BTreeMap<NodeId, NodeRef> = self.others().await?.into_iter().collect();
+        let reachable: SortedMap<NodeId, NodeRef> = self.others().await?.into_iter().collect();
         let asked = others.keys().filter(|node| reachable.contains_key(node));
         let asked = asked.map(async |node| {
             let answer = starling_peer::ask(&self.net, *node, &call::PendingHosts).await;
@@ -98,7 +98,7 @@ impl Cluster {
     }
 
     /// The other admins in the membership log. Gossip forgets those that stay away.
-    async fn other_admins(&self) -> Result<BTreeMap<NodeId, NodeRef>, ApiError> {
+    async fn other_admins(&self) -> Result<SortedMap<NodeId, NodeRef>, ApiError> {
         let (roster, me) = (self.local.handle.roster().borrow().clone(), self.net.node());
         let named = move |engine: &Engine| {
             let admins = roster.members().iter();

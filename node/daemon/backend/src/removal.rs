@@ -47,7 +47,7 @@ impl Cluster {
             .chain([&job.summary.owner])
             .filter_map(|it| it.id.parse().ok());
         for node in owners.filter(|it| !done.contains(it)) {
-            tokio::spawn(timeout(RETRY_TIME, self.clone().remove_later(id, node)));
+            starling_spawn::spawn(timeout(RETRY_TIME, self.clone().remove_later(id, node)));
         }
         Ok(job.summary)
     }

@@ -8,6 +8,7 @@ use starling_api::{
 };
 use starling_peer::call;
 use starling_secrets::SecretsStatus;
+use starling_sorted::SortedSet;
 use starling_trust::members::recovery_seed;
 use starling_views::findings::NodeFindings;
 use starling_wire::NodeId;
@@ -25,7 +26,7 @@ pub(crate) fn problems(
         role.is_some_and(|it| it == starling_ingress::CERTIFIED)
     };
     let published = parts.iter().flat_map(|(_, it)| &it.published);
-    let published = BTreeSet::from_iter(published.map(|(job, _)| job.to_string()));
+    let published = SortedSet::from_iter(published.map(|(job, _)| job.to_string()));
     let has_key = |job: &JobSummary| {
         published.contains(&job.id) && status.tls_projects.contains(&job.project)
     };

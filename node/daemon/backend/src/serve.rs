@@ -1,6 +1,5 @@
 //! Serves requests from other daemons.
 
-use std::collections::BTreeSet;
 use std::future::ready;
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use starling_peer::call::{self, Call};
 use starling_peer::content::ContentRequest;
 use starling_peer::reply::{respond, respond_with_stream, send};
 use starling_peer::{PeerRequest, VolumeRequest};
+use starling_sorted::SortedSet;
 use starling_trust::members::{Access, Permit};
 use starling_views::partitions::{self, PartitionReport};
 use starling_views::why::why;
@@ -43,7 +43,7 @@ pub fn serve(
     Box::pin(async move {
         while let Some(call) = calls.recv().await {
             let cluster = cluster.clone();
-            tokio::spawn(async move {
+            starling_spawn::spawn(async move {
                 let (local, mut reply) = (&cluster.local, call.reply);
                 match codec::decode_shared::<PeerRequest>(&call.request, MAX_REQUEST) {
                     Ok(request)
@@ -362,7 +362,7 @@ impl NodeService {
     /// The subset of `jobs` that this node owns or hosts.
     pub(crate) async fn known(&self, jobs: Vec<JobId>) -> Result<Vec<JobId>, ApiError> {
         self.read(move |engine| {
-            let hosted: BTreeSet<JobId> = engine.hosted().map(|hosted| hosted.job).collect();
+            let hosted: SortedSet<JobId> = engine.hosted().map(|hosted| hosted.job).collect();
             let known = |job: &JobId| engine.job(*job).is_some() || hosted.contains(job);
             jobs.into_iter().filter(known).collect()
         })
@@ -406,7 +406,7 @@ impl NodeService {
         let me = self.read(me).await?;
         let handle = self.handle.clone();
         // Do not wait, because the response must be sent before the daemon exits.
-        tokio::spawn(async move { handle.command(Command::Leave).await });
+        starling_spawn::spawn(async move { handle.command(Command::Leave).await });
         Ok(me)
     }
 

@@ -1,8 +1,7 @@
 //! API views of services.
 
-use std::collections::BTreeMap;
-
 use starling_api::{Answer, ApiError, EndpointView, ServiceView};
+use starling_sorted::{Order as _, SortedMap};
 use starling_views::views;
 use starling_wire::Publish;
 
@@ -17,16 +16,16 @@ impl Cluster {
         let silent = others.filter(|(node, _)| !directory.has_endpoints_of(*node));
         let silent = silent.map(|(_, name)| name).collect();
         let mut ready = directory.endpoints(|endpoint| !endpoint.name.is_empty());
-        ready.sort_by_key(|located| located.endpoint.key());
+        ready.order_by_key(|located| located.endpoint.key());
         let nodes = ready.iter().map(|located| located.node).collect::<Vec<_>>();
         let name = move |engine: &starling_engine::Engine| {
             let names = nodes
                 .into_iter()
                 .map(|node| (node, views::node_ref(engine, &node)));
-            names.collect::<BTreeMap<_, _>>()
+            names.collect::<SortedMap<_, _>>()
         };
         let names = self.local.read(name).await?;
-        let mut services: BTreeMap<(String, String), ServiceView> = BTreeMap::new();
+        let mut services: SortedMap<(String, String), ServiceView> = SortedMap::new();
         let open = directory.totals().await.tasks;
         let ready = ready.into_iter().map(|located| {
             let connections = open.get(&located.endpoint.key()).copied().unwrap_or(0);

@@ -10,6 +10,7 @@ use starling_peer::call::{self, Call};
 use starling_placement::Amounts;
 use starling_placement::fairness::DEFAULT_WEIGHT;
 use starling_request::project_settings;
+use starling_sorted::Order as _;
 use starling_views::{names, sharing};
 use starling_wire::route::IpRange;
 use starling_wire::{JobId, Restart};
@@ -182,7 +183,8 @@ impl Cluster {
         all.items.push(self.local.read(sharing::allocations).await?);
         all.items
             .retain(|there| !there.holds.is_empty() || !there.items.is_empty());
-        all.items.sort_by(|a, b| a.node.label().cmp(b.node.label()));
+        all.items
+            .order_by(|a, b| a.node.label().cmp(b.node.label()));
         Ok(all)
     }
 
@@ -198,7 +200,7 @@ impl Cluster {
         let mut items = self.local.rebalance(None).await?;
         let remote = self.gather_answers(&call::Rebalance(None)).await?;
         items.extend(remote.items.into_iter().flatten());
-        items.sort_by(|a, b| (&a.name, &a.job).cmp(&(&b.name, &b.job)));
+        items.order_by(|a, b| (&a.name, &a.job).cmp(&(&b.name, &b.job)));
         Ok(Answer {
             items,
             silent: remote.silent,

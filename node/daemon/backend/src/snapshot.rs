@@ -1,12 +1,13 @@
 //! Snapshots of the cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use starling_api::ApiError;
 use starling_api::whatif::Snapshot;
 use starling_local::handle::Unavailable;
 use starling_peer::{RESPONSE_TIMEOUT, call};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_views::snapshot::{SnapshotPart, assemble, requirements};
 
 use super::{Cluster, NodeService};
@@ -16,7 +17,7 @@ const MAX_PATHS: usize = 128;
 
 /// The paths that this node lacks. A network file system may not respond.
 pub(crate) async fn missing_paths(mut paths: Vec<String>) -> Result<Vec<String>, ApiError> {
-    let lookup = tokio::task::spawn_blocking(|| {
+    let lookup = starling_spawn::spawn_blocking(|| {
         paths.retain(|it| Path::new(it).try_exists().is_ok_and(|exists| !exists));
         paths
     });
@@ -51,8 +52,11 @@ impl Cluster {
     }
 
     /// The missing paths of each live node by its ID, if all of them respond.
-    async fn missing_on_all(&self, paths: &[String]) -> Option<BTreeMap<String, BTreeSet<String>>> {
-        let mut missing: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    async fn missing_on_all(
+        &self,
+        paths: &[String],
+    ) -> Option<SortedMap<String, BTreeSet<String>>> {
+        let mut missing: SortedMap<_, BTreeSet<_>> = SortedMap::new();
         for chunk in paths.chunks(MAX_PATHS) {
             let (mut answers, silent) = self
                 .ask_all(&call::MissingPaths(chunk.to_vec()))
@@ -75,14 +79,14 @@ impl Cluster {
         let paths = Vec::from_iter(
             all.iter()
                 .flat_map(|it| it.paths.clone())
-                .collect::<BTreeSet<_>>(),
+                .collect::<SortedSet<_>>(),
         );
         let (missing, secrets, standbys) = tokio::join!(
             self.missing_on_all(&paths),
             self.local.secrets.list(),
             self.local.secrets.standbys()
         );
-        let mut copies: BTreeMap<_, Vec<String>> = BTreeMap::new();
+        let mut copies: SortedMap<_, Vec<String>> = SortedMap::new();
         for (node, stored) in standbys? {
             for (job, id) in stored {
                 let key = (
@@ -93,7 +97,7 @@ impl Cluster {
             }
         }
         let secrets = secrets.ok().filter(|it| it.silent.is_empty());
-        let names: BTreeMap<_, _> = snapshot.nodes.iter().map(|it| (&it.id, &it.name)).collect();
+        let names: SortedMap<_, _> = snapshot.nodes.iter().map(|it| (&it.id, &it.name)).collect();
         let name = |id: &String| names.get(id).copied().cloned();
         for job in &mut snapshot.jobs {
             let Some((needs, own)) = job

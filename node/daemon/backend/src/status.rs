@@ -8,6 +8,7 @@ use starling_engine::Engine;
 use starling_http::Backend as _;
 use starling_http::backend::status::Status;
 use starling_peer::call;
+use starling_sorted::Order as _;
 use starling_trust::members::own_warnings;
 use starling_views::findings::{NodeFindings, problems};
 use starling_views::views::node_ref;
@@ -115,7 +116,7 @@ impl Cluster {
         };
         let mut items = self.local.read(name).await?;
         items.push((self.me.clone(), own));
-        items.sort_by(|a, b| a.0.name.cmp(&b.0.name));
+        items.order_by(|a, b| a.0.name.cmp(&b.0.name));
         Ok(Answer { items, silent })
     }
 }

@@ -1,12 +1,12 @@
 //! The output of tasks that run or ran on this node, for local clients and other nodes.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use starling_api::{ApiError, ItemStream, LogChunk, LogEntry, LogStream, TaskLog, codes};
 use starling_exec::logs::{LogError, LogReader, Piece, Start, Stream, attempts, placements};
 use starling_peer::logs::{LogQuery, LogRange, StoredAttempts};
+use starling_sorted::SortedMap;
 use starling_units::Backoff;
 use starling_wire::{Epoch, JobId, TaskId};
 use tokio::sync::mpsc;
@@ -52,7 +52,7 @@ impl NodeService {
     pub(crate) fn output(&self, query: LogQuery) -> ItemStream<LogEntry> {
         let (pieces, output) = mpsc::channel(BUFFERED_CHUNKS);
         let local = self.clone();
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             let pieces = Pieces(pieces);
             let result = if query.follow {
                 local.follow_output(query, &pieces).await
@@ -245,7 +245,7 @@ impl NodeService {
         &self,
         query: &LogQuery,
         LogRange(index, epoch, from): LogRange,
-        live: &BTreeMap<u32, Epoch>,
+        live: &SortedMap<u32, Epoch>,
     ) -> Result<Option<Reading>, ApiError> {
         let task = TaskId {
             job: query.job,
@@ -284,7 +284,7 @@ impl NodeService {
 
     /// The epochs of a job's unfinished tasks on this node, and whether the job is attached, so that no output may be
     /// skipped.
-    async fn running(&self, job: JobId) -> Result<(BTreeMap<u32, Epoch>, bool), ApiError> {
+    async fn running(&self, job: JobId) -> Result<(SortedMap<u32, Epoch>, bool), ApiError> {
         self.read(move |engine| {
             let held = engine.held();
             let live = held.filter(|held| held.task.job == job && held.ended.is_none());
@@ -303,7 +303,7 @@ impl NodeService {
         list: fn(&Path, JobId) -> Result<T, LogError>,
     ) -> Result<T, ApiError> {
         let dir = self.logs.dir().to_owned();
-        let found = tokio::task::spawn_blocking(move || list(&dir, job)).await;
+        let found = starling_spawn::spawn_blocking(move || list(&dir, job)).await;
         let found = found.map_err(|error| ApiError::internal(error.to_string()))?;
         found.map_err(|error| unreadable(&error))
     }

@@ -52,7 +52,7 @@ impl Cluster {
         leave_token(&self.data_dir, &token).map_err(|error| ApiError::internal(report(&error)))?;
         tracing::info!("restarting to join a cluster");
         let handle = self.local.handle.clone();
-        tokio::spawn(async move { handle.restart().await });
+        starling_spawn::spawn(async move { handle.restart().await });
         Ok(())
     }
 }

@@ -3,7 +3,6 @@
 mod merge;
 mod store;
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +15,7 @@ use starling_api::{ApiError, NodeRef, NodeState, choose_node, codes};
 use starling_http::backend::usage::Usage;
 use starling_http::{Backend as _, JobRef};
 use starling_peer::{PeerRequest, UsageQuery};
+use starling_sorted::SortedMap;
 use starling_views::views;
 use starling_wire::JobId;
 use tokio::time::{Instant, sleep};
@@ -49,7 +49,7 @@ impl UsageLog {
         let disabled = || ApiError::new(codes::IMPOSSIBLE, "this node keeps no history");
         let store = self.0.clone().ok_or_else(disabled)?;
         let work = move || work(&mut store.lock());
-        let done = tokio::task::spawn_blocking(work).await;
+        let done = starling_spawn::spawn_blocking(work).await;
         done.unwrap_or_else(|error| Err(error.into()))
             .map_err(|error| ApiError::new(codes::STORAGE, error.to_string()))
     }
@@ -73,7 +73,7 @@ impl NodeService {
     /// Takes a sample after each `interval`. Never returns, unless the history is disabled.
     pub async fn record_usage(self, interval: Duration) {
         let (mut sampled, mut written) = (Instant::now(), Instant::now());
-        let mut names = BTreeMap::new();
+        let mut names = SortedMap::new();
         while self.usage.0.is_some() {
             sleep(interval).await;
             // The time of a stall was not measured.
@@ -95,7 +95,7 @@ impl NodeService {
     async fn sample_usage(
         &self,
         millis: u64,
-        names: &mut BTreeMap<JobId, String>,
+        names: &mut SortedMap<JobId, String>,
     ) -> Result<(), ApiError> {
         let sums = |cpu: Option<u32>, memory: Option<u64>| Sums {
             cpu: cpu.map(|it| u64::from(it) * millis),

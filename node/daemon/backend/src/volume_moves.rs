@@ -57,7 +57,7 @@ impl NodeService {
         };
         let (reports, progress) = mpsc::channel(4);
         let local = self.clone();
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             let mut done = local
                 .follow_copy(&volume, (&transfer, moves), &reports)
                 .await;

@@ -6,6 +6,7 @@ use starling_api::{AdoptVolume, ApiError, PromoteVolume, VolumeStatus, VolumeVie
 use starling_engine::Command;
 use starling_http::VolumeChange;
 use starling_peer::call;
+use starling_sorted::Order as _;
 use starling_wire::NodeId;
 use starling_wire::volumes::is_name;
 use tokio::time::{Instant, sleep};
@@ -51,7 +52,7 @@ impl NodeService {
             .await
             .is_ok_and(|home| home.node.id == me);
         let mut leftovers = self.leftovers_of(&volume).await?;
-        leftovers.sort_by_key(|name| parse_leftover(name).map(|(_, numbers)| numbers));
+        leftovers.order_by_key(|name| parse_leftover(name).map(|(_, numbers)| numbers));
         let has_data = self.volumes.has_data(&volume).await;
         if !has_data.map_err(|problem| storage(&volume, &problem))? {
             let leftover = leftovers.pop().filter(|_| !is_home);

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use starling_api::{ApiError, NodeRef, VolumeCopyView, VolumeLeftover, VolumeList, VolumeStatus};
 use starling_engine::Engine;
 use starling_peer::VolumeRequest;
+use starling_sorted::Order as _;
 use starling_views::{views, volumes};
 use starling_wire::NodeId;
 
@@ -183,7 +184,7 @@ fn combine(parts: &[(NodeVolumes, NodeRef)], name: &str, home: &NodeRef) -> Volu
     status.older_copies = older.map(|(_, copy)| copy.clone()).collect();
     status
         .older_copies
-        .sort_by_key(|copy| std::cmp::Reverse(copy.taken_at_ms));
+        .order_by_key(|copy| std::cmp::Reverse(copy.taken_at_ms));
     status
 }
 

@@ -1,6 +1,6 @@
 //! The manifest, whose snapshot commits a run. Stored data depends on the fields of these types.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use data_encoding::BASE64;
 use serde::de::{DeserializeOwned, Error as _};
@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use starling_api::{BackupView, ProjectView, UserView, VolumeKind};
 use starling_peer::secrets::Recipient;
 use starling_secrets::{SavedSecret, Sealed};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::JobSpec;
 use starling_types::{JobId, codec};
 
@@ -98,10 +99,10 @@ pub struct Manifest {
     pub not_covered: Vec<String>,
     pub volumes: Vec<Volume>,
     /// By ID.
-    pub images: BTreeMap<String, Image>,
+    pub images: SortedMap<String, Image>,
     /// Input files and sources, by their hash as content. Each has the length of its list in four bytes, the list and
     /// the chunks.
-    pub contents: BTreeMap<String, Archive>,
+    pub contents: SortedMap<String, Archive>,
     pub jobs: Vec<Job>,
     /// The jobs of the same projects that run once, and whose last run had succeeded. Oldest first.
     pub succeeded: Vec<Encoded<JobSpec>>,
@@ -109,13 +110,13 @@ pub struct Manifest {
     pub sources: BTreeMap<String, String>,
     pub projects: Vec<ProjectView>,
     pub users: Vec<UserView>,
-    pub nodes: BTreeMap<String, Node>,
+    pub nodes: SortedMap<String, Node>,
     pub policy: Policy,
     /// The key to which the secrets and certificates are sealed.
     pub recipient: Option<Encoded<Recipient>>,
     pub secrets: Encoded<Vec<SavedSecret>>,
     /// By host, which is also the label.
-    pub certificates: BTreeMap<String, Encoded<Sealed>>,
+    pub certificates: SortedMap<String, Encoded<Sealed>>,
 }
 
 impl Manifest {
@@ -148,7 +149,7 @@ impl Manifest {
     }
 
     /// The names under which jobs use an image. `apply` tags a build with its ID, and `plan` looks for the untagged name.
-    pub fn image_names(&self, id: &str) -> BTreeSet<&str> {
+    pub fn image_names(&self, id: &str) -> SortedSet<&str> {
         let containers = self.specs().flat_map(JobSpec::containers);
         let names = containers
             .filter(|it| it.resolved.ids.iter().any(|it| it.id == id))

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use starling_local::programs::{Group, tail};
+use starling_sorted::Order as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{ChildStdin, Command};
 use tokio::task::JoinHandle;
@@ -226,7 +227,7 @@ impl Repository {
             _ => error.into(),
         })?;
         Ok(Process {
-            messages: tokio::spawn(tail(child.stderr.take())),
+            messages: starling_spawn::spawn(tail(child.stderr.take())),
             group: Group(child),
             credentials: self.access.variables.values().cloned().collect(),
         })
@@ -255,8 +256,10 @@ impl Repository {
             tags: Vec<String>,
         }
         let mut process = self.start(&["snapshots", "--json", "--tag", TAG], Stdio::null())?;
-        let messages =
-            std::mem::replace(&mut process.messages, tokio::spawn(async { String::new() }));
+        let messages = std::mem::replace(
+            &mut process.messages,
+            starling_spawn::spawn(async { String::new() }),
+        );
         let (output, credentials) = (
             process.output(STALL_TIMEOUT).await,
             Vec::from_iter(self.access.variables.values().cloned()),
@@ -298,7 +301,7 @@ impl Repository {
             })
         });
         let mut all = Vec::from_iter(all);
-        all.sort_by_key(|it| it.at_ms);
+        all.order_by_key(|it| it.at_ms);
         Ok(all)
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use starling_sorted::{Order as _, SortedSet};
 
 /// A run is cancelled after this time.
 pub const RUN_TIMEOUT: Duration = Duration::from_hours(7 * 24);
@@ -92,11 +93,11 @@ impl Keep {
     pub fn expired(&self, commits: &[Commit], own: &str, time_zone: &str) -> Vec<String> {
         let zone = TimeZone::get(time_zone).unwrap_or(TimeZone::UTC);
         let mut newest = Vec::from_iter(commits);
-        newest.sort_by_key(|it| std::cmp::Reverse((it.at_ms, &it.run)));
-        let mut retained = BTreeSet::from([own]);
+        newest.order_by_key(|it| std::cmp::Reverse((it.at_ms, &it.run)));
+        let mut retained = SortedSet::from([own]);
         retained.extend(newest.iter().find(|it| it.is_complete).map(|it| &*it.run));
         for (count, format) in &self.0 {
-            let mut periods = BTreeSet::new();
+            let mut periods = SortedSet::new();
             let period = |it: &Commit| {
                 Timestamp::from_millisecond(it.at_ms.cast_signed())
                     .map(|at| zone.to_datetime(at).strftime(format).to_string())
@@ -137,8 +138,8 @@ pub fn unreferenced(
         return Vec::new();
     }
     // A list that was made while a run began may lack its marker.
-    let seen = BTreeSet::from_iter(starts().map(|it| &it.run));
-    let needed = BTreeSet::from_iter(
+    let seen = SortedSet::from_iter(starts().map(|it| &it.run));
+    let needed = SortedSet::from_iter(
         commits
             .iter()
             .flat_map(|it| it.archives.iter().chain([&it.snapshot])),
@@ -146,7 +147,7 @@ pub fn unreferenced(
     let stays = |it: &Snapshot| {
         needed.contains(&it.id) || !(seen.contains(&it.run) || it.host == host || is_old(it))
     };
-    let runs = BTreeSet::from_iter(snapshots.iter().filter(|it| stays(it)).map(|it| &it.run));
+    let runs = SortedSet::from_iter(snapshots.iter().filter(|it| stays(it)).map(|it| &it.run));
     let unused = snapshots.iter().filter(|it| match it.part {
         Part::Start => !runs.contains(&it.run),
         _ => !stays(it),

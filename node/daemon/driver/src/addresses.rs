@@ -4,7 +4,6 @@ mod netlink;
 mod packets;
 mod socket;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::process::Stdio;
@@ -15,6 +14,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use rustix::thread::CapabilitySet;
 use starling_engine::addresses::{AddressInput, Interfaces, Link, Mac, Operation};
+use starling_sorted::{SortedMap, SortedSet};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -78,7 +78,7 @@ impl Addresses {
         let (publish, own_macs) = watch::channel(macs);
         // The new queue has space.
         let _ = engine.try_send(AddressInput::Start(cluster, interfaces.clone()));
-        let watcher = tokio::spawn(watch_interfaces(
+        let watcher = starling_spawn::spawn(watch_interfaces(
             netlink.clone(),
             changes,
             interfaces,
@@ -89,12 +89,12 @@ impl Addresses {
             netlink,
             engine,
             own_macs,
-            sockets: BTreeMap::new(),
+            sockets: SortedMap::new(),
         };
         let running = Running {
             inputs,
             operations,
-            worker: tokio::spawn(worker.run(queue)),
+            worker: starling_spawn::spawn(worker.run(queue)),
             _watcher: AbortOnDropHandle::new(watcher),
         };
         Ok((Self(Some(running)), label))
@@ -127,7 +127,7 @@ async fn watch_interfaces(
     netlink: Netlink,
     mut changes: BoxStream<'static, ()>,
     mut known: Interfaces,
-    own_macs: watch::Sender<BTreeSet<Mac>>,
+    own_macs: watch::Sender<SortedSet<Mac>>,
     engine: mpsc::Sender<AddressInput>,
 ) {
     let mut has_failed = false;
@@ -165,8 +165,8 @@ struct Listener {
 struct Worker {
     netlink: Netlink,
     engine: mpsc::Sender<AddressInput>,
-    own_macs: watch::Receiver<BTreeSet<Mac>>,
-    sockets: BTreeMap<IpAddr, Listener>,
+    own_macs: watch::Receiver<SortedSet<Mac>>,
+    sockets: SortedMap<IpAddr, Listener>,
 }
 
 impl Worker {
@@ -215,7 +215,7 @@ impl Worker {
                     tracing::debug!(%address, %error, "cannot remove an address, which has expired or soon will");
                 }
             }
-            Operation::ForgetFlows => drop(tokio::spawn(forget_flows(address))),
+            Operation::ForgetFlows => drop(starling_spawn::spawn(forget_flows(address))),
         }
         Ok(())
     }
@@ -226,7 +226,7 @@ impl Worker {
             Some(listener) => Listener { used, ..listener },
             None => {
                 let socket = Arc::new(PacketSocket::open(index, address)?);
-                let reader = tokio::spawn(listen(
+                let reader = starling_spawn::spawn(listen(
                     Arc::clone(&socket),
                     self.own_macs.clone(),
                     self.engine.clone(),
@@ -245,7 +245,7 @@ impl Worker {
 
 async fn listen(
     socket: Arc<PacketSocket>,
-    own_macs: watch::Receiver<BTreeSet<Mac>>,
+    own_macs: watch::Receiver<SortedSet<Mac>>,
     engine: mpsc::Sender<AddressInput>,
 ) {
     loop {

@@ -1,11 +1,11 @@
 //! Detects cloned data directories, for example on a copied memory card. Two daemons then share one node ID and replace
 //! each other in every view. Neither can detect this, but other nodes see a record that alternates between two values.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_gossip::Member;
 use starling_net::{is_observed_addr, is_relay_addr};
+use starling_sorted::SortedMap;
 use starling_wire::{NodeId, NodeStatic, Time};
 
 /// Number of reversions that indicate a clone. A node that changes networks may revert once or twice.
@@ -25,7 +25,7 @@ fn own_addrs(fixed: &NodeStatic) -> impl Iterator<Item = &String> {
 /// Tracks the names and addresses of the cluster's members.
 #[derive(Debug, Default)]
 pub(crate) struct CloneDetector {
-    nodes: BTreeMap<NodeId, Changes>,
+    nodes: SortedMap<NodeId, Changes>,
 }
 
 #[derive(Debug)]

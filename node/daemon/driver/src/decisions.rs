@@ -1,10 +1,9 @@
 //! The data stored with an event in the history: the task's state and its placement decision.
 
-use std::collections::BTreeMap;
-
 use starling_api::{TaskState, WhyView};
 use starling_engine::{Engine, Event, EventKind};
 use starling_local::latency::Latency;
+use starling_sorted::SortedMap;
 use starling_views::dates::Dates;
 use starling_views::views;
 use starling_views::why::why;
@@ -16,7 +15,7 @@ const MAX_JOBS: usize = 4_096;
 /// The time of the last stored decision of each job. Tasks placed in one batch share a decision.
 #[derive(Debug, Default)]
 pub(crate) struct Decisions {
-    stored: BTreeMap<JobId, u64>,
+    stored: SortedMap<JobId, u64>,
 }
 
 impl Decisions {

@@ -1,9 +1,9 @@
 //! Runs the fetches that the engine wants before an update.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use starling_engine::{Engine, Input};
+use starling_sorted::SortedMap;
 use starling_transfer::Stage;
 use starling_wire::JobId;
 use tokio::task::{AbortHandle, JoinSet};
@@ -11,7 +11,7 @@ use tokio::task::{AbortHandle, JoinSet};
 #[derive(Default)]
 pub(crate) struct Fetches {
     tasks: JoinSet<Input>,
-    running: BTreeMap<JobId, AbortHandle>,
+    running: SortedMap<JobId, AbortHandle>,
 }
 
 impl Fetches {

@@ -1,10 +1,11 @@
 //! The limits of isolated projects on this node, and the labels that describe its isolation.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use starling_api::NodeView;
 use starling_engine::Engine;
 use starling_exec::{Executors, IsolationError, IsolationSupport, ProjectLimits};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::labels::ISOLATION;
 use starling_wire::job::DEFAULT_CPU;
 
@@ -15,13 +16,13 @@ const MIN_PIDS: u32 = 4_096;
 const MAX_LABEL: usize = 120;
 
 /// The limits of the isolated projects, by their users.
-pub(crate) fn limits(engine: &Engine) -> BTreeMap<u32, ProjectLimits> {
+pub(crate) fn limits(engine: &Engine) -> SortedMap<u32, ProjectLimits> {
     let roster = engine.roster();
     let users = engine
         .hosted()
         .filter_map(|it| Some((it.job, roster.project_user(&it.spec?.project)?)));
-    let users: BTreeMap<_, _> = users.collect();
-    let mut reserved = BTreeMap::<u32, (u32, u64)>::new();
+    let users: SortedMap<_, _> = users.collect();
+    let mut reserved = SortedMap::<u32, (u32, u64)>::new();
     for held in engine.held() {
         if let Some(user) = users.get(&held.task.job) {
             let (cpu, memory) = reserved.entry(*user).or_default();
@@ -104,7 +105,7 @@ pub(crate) fn update_unisolated(
     let jobs = engine
         .hosted()
         .filter_map(|it| Some((it.job, &*it.spec?.project)));
-    let jobs: BTreeMap<_, _> = jobs
+    let jobs: SortedMap<_, _> = jobs
         .filter(|(_, it)| engine.roster().project_user(it).is_some())
         .collect();
     let isolated = executors.containers().isolated();
@@ -112,7 +113,7 @@ pub(crate) fn update_unisolated(
         .held()
         .filter(|it| it.runs && jobs.contains_key(&it.task.job));
     let earlier = running.filter(|it| isolated.project_user((it.task, it.epoch)).is_none());
-    let projects: BTreeSet<&str> = earlier
+    let projects: SortedSet<&str> = earlier
         .filter_map(|it| jobs.get(&it.task.job).copied())
         .collect();
     let mut text = Vec::from_iter(projects).join(" ");

@@ -3,13 +3,14 @@
 //! An injected partition leaves the real connections open, so that a request to end it can arrive. No frame passes, and
 //! the engine receives the events that a real partition would cause.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng, TryRng};
 use rand_chacha::ChaCha12Rng;
 use starling_net::{Net, NetEvent};
 use starling_peer::faults::NoLink;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::NodeId;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -33,12 +34,12 @@ pub struct Links {
     events: mpsc::Receiver<NetEvent>,
     faults: Faults,
     /// Links that the engine considers up.
-    up: BTreeSet<NodeId>,
+    up: SortedSet<NodeId>,
     /// Links that are up but hidden from the engine.
-    hidden: BTreeSet<NodeId>,
+    hidden: SortedSet<NodeId>,
     /// Synthetic events for the engine.
     synthetic: VecDeque<NetEvent>,
-    late: BTreeMap<(Instant, u64), Delayed>,
+    late: SortedMap<(Instant, u64), Delayed>,
     /// A counter that orders delayed actions with the same due time.
     delayed: u64,
     rng: ChaCha12Rng,
@@ -53,10 +54,10 @@ impl Links {
             net,
             events,
             faults,
-            up: BTreeSet::new(),
-            hidden: BTreeSet::new(),
+            up: SortedSet::new(),
+            hidden: SortedSet::new(),
             synthetic: VecDeque::new(),
-            late: BTreeMap::new(),
+            late: SortedMap::new(),
             delayed: 0,
             rng: ChaCha12Rng::from_seed(seed),
         }

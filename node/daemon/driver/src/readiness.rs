@@ -1,7 +1,6 @@
 //! Runs the readiness and health checks of this node's tasks, independently, with limited concurrency and a timeout.
 //! Changes are reported to the engine.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,6 +9,7 @@ use starling_engine::Engine;
 use starling_exec::{ExecEvent, Executor as _, Executors, ReadyFilter};
 use starling_local::handle::Handle;
 use starling_services::task_port::Port;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::options::{Checks, ContainerOptions};
 use starling_wire::{Epoch, Health, HealthCheck, JobSpec, Outcome, Readiness, TaskId, Transport};
 use tokio::sync::{Semaphore, mpsc};
@@ -52,8 +52,8 @@ enum Check {
 /// Runs checks until the event channel closes.
 pub async fn check(engine: Handle, executors: Executors, events: mpsc::Sender<ExecEvent>) {
     let mut checks = JoinSet::new();
-    let mut known: BTreeMap<(Key, bool), AbortHandle> = BTreeMap::new();
-    let mut healthy: BTreeMap<Key, Arc<AtomicBool>> = BTreeMap::new();
+    let mut known: SortedMap<(Key, bool), AbortHandle> = SortedMap::new();
+    let mut healthy: SortedMap<Key, Arc<AtomicBool>> = SortedMap::new();
     let permits = Arc::new(Semaphore::new(MAX_CONCURRENT));
     let mut changes = engine.job_changes();
     // Tasks that have outlived the previous daemon are unready until their first check.
@@ -103,7 +103,7 @@ pub async fn check(engine: Handle, executors: Executors, events: mpsc::Sender<Ex
 }
 
 /// The checks of this node's allocations. The flag in the key marks health checks.
-fn due(engine: &Engine) -> BTreeMap<(Key, bool), (Check, ProbeTarget)> {
+fn due(engine: &Engine) -> SortedMap<(Key, bool), (Check, ProbeTarget)> {
     let jobs = engine.hosted().flat_map(|hosted| {
         let spec = hosted.spec;
         let ready = spec.filter(|spec| spec.has_ready_check()).map(|spec| {
@@ -122,9 +122,9 @@ fn due(engine: &Engine) -> BTreeMap<(Key, bool), (Check, ProbeTarget)> {
         let kind = [(false, ready), (true, health)].into_iter();
         kind.filter_map(move |(is_health, kind)| Some(((hosted.job, is_health), kind?)))
     });
-    let jobs: BTreeMap<_, _> = jobs.collect();
+    let jobs: SortedMap<_, _> = jobs.collect();
     if jobs.is_empty() {
-        return BTreeMap::new();
+        return SortedMap::new();
     }
     // Until such a task runs, its port may belong to another program, which it must not reach through the daemon.
     let is_confined = |spec: &JobSpec| {
@@ -133,7 +133,7 @@ fn due(engine: &Engine) -> BTreeMap<(Key, bool), (Check, ProbeTarget)> {
     let confined = engine
         .hosted()
         .filter(|hosted| hosted.spec.is_some_and(is_confined));
-    let confined: BTreeSet<_> = confined.map(|hosted| hosted.job).collect();
+    let confined: SortedSet<_> = confined.map(|hosted| hosted.job).collect();
     let held = engine
         .held()
         .filter(|held| held.ended.is_none() && (held.runs || !confined.contains(&held.task.job)));

@@ -1,8 +1,8 @@
 //! Limits the warnings about refused connections. A node of another cluster on the same LAN retries indefinitely.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::Time;
 
 /// Minimum interval between warnings about the same refused connection.
@@ -12,7 +12,7 @@ const MAX_LOGGED_REFUSALS: usize = 256;
 
 /// The recently logged refusals.
 #[derive(Default)]
-pub(crate) struct RefusalLog(BTreeMap<String, Time>);
+pub(crate) struct RefusalLog(SortedMap<String, Time>);
 
 impl RefusalLog {
     /// Whether this refusal was not logged recently.

@@ -1,7 +1,6 @@
 //! Scrapes the counters through which tasks report progress, with limited concurrency, a timeout and a size limit.
 //! Missing or invalid counters are ignored.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use starling_engine::sizing::MEASUREMENT_INTERVAL;
 use starling_exec::{ExecEvent, Executors};
 use starling_local::handle::Handle;
 use starling_services::task_port::Port;
+use starling_sorted::SortedMap;
 use starling_wire::jobs::Progress;
 use starling_wire::{Epoch, Metric, TaskId};
 use tokio::net::TcpStream;
@@ -43,8 +43,8 @@ struct Counter {
 /// Scrapes until the event channel closes.
 pub async fn scrape(engine: Handle, executors: Executors, events: mpsc::Sender<ExecEvent>) {
     // Each counter's first value is its baseline, because the counter may predate the task.
-    let mut first: BTreeMap<Key, f64> = BTreeMap::new();
-    let mut reported: BTreeMap<Key, u64> = BTreeMap::new();
+    let mut first: SortedMap<Key, f64> = SortedMap::new();
+    let mut reported: SortedMap<Key, u64> = SortedMap::new();
     let (mut interval, mut waited) = (SCRAPE_INTERVAL, Duration::ZERO);
     let executors = &executors;
     let (mut pace, mut has_work) = (engine.pace(), false);
@@ -117,7 +117,7 @@ fn due(engine: &Engine) -> Vec<(Key, Counter)> {
         };
         Some((hosted.job, counter))
     });
-    let named: BTreeMap<_, _> = named.collect();
+    let named: SortedMap<_, _> = named.collect();
     if named.is_empty() {
         return Vec::new();
     }

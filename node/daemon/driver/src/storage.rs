@@ -49,7 +49,7 @@ impl Storage {
         let (status, directory) = watch::channel(None);
         let (failed_starts, unchecked) = mpsc::channel(MAX_FAILED_STARTS);
         let (ended, ends) = mpsc::channel(MAX_FAILED_STARTS);
-        tokio::spawn(monitor_directory(tasks, interval, unchecked, ended, status));
+        starling_spawn::spawn(monitor_directory(tasks, interval, unchecked, ended, status));
         Self {
             directory,
             failed_starts,
@@ -134,7 +134,7 @@ async fn monitor_directory(
             next_write = Instant::now() + WRITE_INTERVAL;
         }
         let must_write = is_due || !unchecked.is_empty() || status.borrow().is_some();
-        let mut trial = tokio::task::spawn_blocking(move || check(&path, must_write));
+        let mut trial = starling_spawn::spawn_blocking(move || check(&path, must_write));
         let tried = match tokio::time::timeout(WRITE_TIMEOUT, &mut trial).await {
             Ok(tried) => tried,
             Err(_) => {

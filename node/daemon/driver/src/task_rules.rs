@@ -1,10 +1,10 @@
 //! The users that tasks run as, and the host files that virtual machines may use. Permission to submit a job must not
 //! grant root access or access to the node's private files.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use starling_exec::{Launch, PROJECT_USERS, UserError, user_ids};
+use starling_sorted::SortedSet;
 use starling_transfer::ImageDirs;
 use starling_volumes::dirs::VolumeDirs;
 use starling_wire::JobSpec;
@@ -36,7 +36,7 @@ pub struct TaskRules {
     /// The user for process tasks whose job names none. `None` means the daemon's user.
     user: Option<String>,
     /// The user IDs that jobs may request. `None` allows all.
-    allowed: Option<BTreeSet<u32>>,
+    allowed: Option<SortedSet<u32>>,
     /// Whether tasks run with different permissions from the daemon.
     is_isolated: bool,
     /// The directories of virtual machine disks and kernels.
@@ -88,7 +88,7 @@ impl TaskRules {
         if uid == 0 {
             return Ok(open);
         }
-        let mut allowed = Some(BTreeSet::from([uid]));
+        let mut allowed = Some(SortedSet::from([uid]));
         for other in settings.allow_user {
             if other == "*" {
                 allowed = None;

@@ -16,6 +16,7 @@ use starling_api::HealthLevel;
 use starling_proxy::preference;
 use starling_proxy::protocol::Credential;
 use starling_services::Supervisor;
+use starling_sorted::SortedMap;
 use tokio::sync::watch;
 
 use crate::certificate::Certificate;
@@ -39,7 +40,7 @@ struct CertificateSet {
     provided: Vec<Provided>,
     dns: dns::DnsOrders,
     /// Keyed by the host that they were ordered for.
-    ordered: BTreeMap<String, Arc<Certificate>>,
+    ordered: SortedMap<String, Arc<Certificate>>,
     /// Whether this node has a usable CA.
     can_order: bool,
     /// The cause of the last failed order of each host, until it has a new certificate.

@@ -18,10 +18,10 @@ mod schedule;
 mod start;
 mod traefik;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::MutexGuard;
+use starling_sorted::SortedMap;
 use tokio::sync::Semaphore;
 
 use acme::Challenges;
@@ -54,7 +54,7 @@ struct Shared {
     hosts: Hosts,
     lookup_permits: Semaphore,
     /// The certificates of a backup, until the manager has stored them.
-    restored: parking_lot::Mutex<BTreeMap<String, Certificate>>,
+    restored: parking_lot::Mutex<SortedMap<String, Certificate>>,
 }
 
 impl Default for Shared {
@@ -133,7 +133,7 @@ impl Ingress {
         Ok(())
     }
 
-    fn restored(&self) -> MutexGuard<'_, BTreeMap<String, Certificate>> {
+    fn restored(&self) -> MutexGuard<'_, SortedMap<String, Certificate>> {
         self.0.restored.lock()
     }
 

@@ -6,7 +6,7 @@ mod orders;
 #[allow(clippy::unwrap_used)]
 mod schedules;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use starling_engine::Engine;
 use starling_gossip::MemberState;
 use starling_peer::{ask, call};
 use starling_secrets::INGRESS_GRANT;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_views::views;
 use starling_wire::NodeId;
 use tokio::time::{Instant, sleep};
@@ -53,9 +54,9 @@ pub(crate) struct CertificateManager {
     /// `None` if this node orders no certificates.
     orders: Option<Orders>,
     /// The expiry of the last certificate that was fetched from each node for each host.
-    fetched: BTreeMap<(String, NodeId), u64>,
+    fetched: SortedMap<(String, NodeId), u64>,
     /// The time of the last expiry warning for each certificate.
-    warned_at: BTreeMap<String, u64>,
+    warned_at: SortedMap<String, u64>,
 }
 
 impl CertificateManager {
@@ -87,8 +88,8 @@ impl CertificateManager {
             local,
             dir,
             own,
-            fetched: BTreeMap::new(),
-            warned_at: BTreeMap::new(),
+            fetched: SortedMap::new(),
+            warned_at: SortedMap::new(),
         }
     }
 
@@ -108,7 +109,7 @@ impl CertificateManager {
             if !self.local.secrets.may_serve_tls() {
                 self.forget_where(|_, _| true);
                 self.fetched.clear();
-                self.warn_of_expiry(&BTreeSet::new()).await;
+                self.warn_of_expiry(&SortedSet::new()).await;
                 continue;
             }
             let read_nodes = |engine: &Engine| {
@@ -153,7 +154,7 @@ impl CertificateManager {
             own.read_at = Instant::now();
             let (path, previous) = (own.path.clone(), Arc::clone(&own.contents));
             let read = move || OwnCertificates::read(&path, &previous);
-            if let Ok(contents) = tokio::task::spawn_blocking(read).await {
+            if let Ok(contents) = starling_spawn::spawn_blocking(read).await {
                 self.ingress.certificates().set_own(contents.certificates());
                 own.contents = Arc::new(contents);
             }
@@ -230,7 +231,7 @@ impl CertificateManager {
 
     /// Warns once a day about each expiring certificate. For an ordered certificate, only the host's elected node
     /// warns.
-    async fn warn_of_expiry(&mut self, mine: &BTreeSet<&String>) {
+    async fn warn_of_expiry(&mut self, mine: &SortedSet<&String>) {
         let now = self.now();
         let certificates = self.ingress.certificates();
         let ordered = certificates.ordered().into_iter();
@@ -310,7 +311,11 @@ fn store(dir: &CertificateDir, all: &Certificates, host: String, certificate: Ce
 }
 
 /// The hosts for which `me` is elected among `nodes`.
-fn hosts_of<'a>(me: NodeId, nodes: &[NodeId], hosts: &'a BTreeSet<String>) -> BTreeSet<&'a String> {
+fn hosts_of<'a>(
+    me: NodeId,
+    nodes: &[NodeId],
+    hosts: &'a BTreeSet<String>,
+) -> SortedSet<&'a String> {
     let is_mine = |host: &&String| orderer(host, nodes) == Some(me);
     hosts.iter().filter(is_mine).collect()
 }

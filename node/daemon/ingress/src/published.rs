@@ -1,11 +1,12 @@
 //! Gives the proxy the routes of the published names, and remembers their hosts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use starling_proxy::protocol::Routes;
 use starling_services::{Directory, RouteTable};
+use starling_sorted::SortedMap;
 use starling_wire::route::Route;
 use tokio::time::{Instant, timeout_at};
 
@@ -22,7 +23,7 @@ const ROUTES_FILE: &str = "routes.json";
 
 /// The recently published hosts, each with the time at which it lost its last route.
 #[derive(Debug, Default)]
-pub(crate) struct Hosts(Mutex<BTreeMap<String, Option<Instant>>>);
+pub(crate) struct Hosts(Mutex<SortedMap<String, Option<Instant>>>);
 
 impl Hosts {
     pub(crate) fn all(&self) -> BTreeSet<String> {
@@ -83,7 +84,7 @@ pub(crate) async fn publish(hosts: &Hosts, services: &Directory, dir: &Certifica
                 serde_json::to_string(&routes).unwrap_or_default(),
                 dir.clone(),
             );
-            let write = tokio::task::spawn_blocking(move || dir.write(ROUTES_FILE, &text));
+            let write = starling_spawn::spawn_blocking(move || dir.write(ROUTES_FILE, &text));
             if let Ok(Err(error)) = write.await {
                 tracing::warn!(%error, "cannot store the published names");
             }

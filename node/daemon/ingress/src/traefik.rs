@@ -1,6 +1,5 @@
 //! Dynamic configuration for Traefik, which polls it and connects to the tasks directly.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -12,6 +11,7 @@ use starling_api::{
 };
 use starling_engine::Engine;
 use starling_services::{JobRoutes, LocatedEndpoint, RouteTable};
+use starling_sorted::{Order as _, SortedMap};
 use starling_wire::route::{PathMatch, Protocol, Route};
 use starling_wire::{NodeId, Publish};
 
@@ -52,7 +52,7 @@ fn is_open(job: &JobRoutes, route: &Route) -> bool {
 fn configuration(
     jobs: &[Arc<JobRoutes>],
     tasks: &[LocatedEndpoint],
-    addresses: &BTreeMap<NodeId, IpAddr>,
+    addresses: &SortedMap<NodeId, IpAddr>,
 ) -> TraefikView {
     let mut http = TraefikHttp::default();
     let routes = jobs.iter();
@@ -94,7 +94,7 @@ fn configuration(
     for service in http.services.values_mut() {
         // A stable order keeps Traefik from seeing spurious changes.
         let servers = &mut service.load_balancer.servers;
-        servers.sort_by(|a, b| a.url.cmp(&b.url));
+        servers.order_by(|a, b| a.url.cmp(&b.url));
         servers.dedup();
     }
     TraefikView {
@@ -239,7 +239,7 @@ mod tests {
             exact,
             route("a.b/a-bc=1"),
         ];
-        let view = configuration(&job(routes.to_vec()), &[], &BTreeMap::new());
+        let view = configuration(&job(routes.to_vec()), &[], &SortedMap::new());
         assert_eq!(view.http.unwrap().routers.len(), 4);
         assert!(routes[1..].is_sorted_by(|a, b| rule(a).len() < rule(b).len()));
     }

@@ -1,10 +1,12 @@
 //! The daemon's access to the engine. Commands and reads are queued for the driver, and events are published in a log.
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use starling_api::{ApiError, Event, TaskState, WhyView, codes};
 use starling_engine::sizing::SizingInput;
@@ -35,7 +37,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 
 /// A closure that reads the engine's state.
-pub(crate) type ReadFn = Box<dyn FnOnce(&Engine) + Send>;
+pub(crate) type ReadFn<T = ()> = Box<dyn FnOnce(&Engine) -> T + Send>;
 
 /// A request to the driver.
 pub enum Request {
@@ -94,18 +96,17 @@ impl Handle {
     }
 
     /// Sends a command to the engine and waits for the reply.
-    pub async fn command(
+    pub fn command(
         &self,
         command: Command,
-    ) -> Result<Result<Reply, CommandError>, Unavailable> {
+    ) -> BoxFuture<'_, Result<Result<Reply, CommandError>, Unavailable>> {
         let (sender, receiver) = oneshot::channel();
         let timeout = if matches!(command, Command::PromoteVolume { .. }) {
             PROMOTION_TIMEOUT
         } else {
             REQUEST_TIMEOUT
         };
-        self.ask(Request::Command(command, sender), receiver, timeout)
-            .await
+        Box::pin(self.ask(Request::Command(command, sender), receiver, timeout))
     }
 
     /// Like [`Handle::command`], with a refusal as an API error.
@@ -118,10 +119,21 @@ impl Handle {
         &self,
         read: impl FnOnce(&Engine) -> T + Send + 'static,
     ) -> Result<T, Unavailable> {
+        let read = move |engine: &Engine| -> Box<dyn Any + Send> { Box::new(read(engine)) };
+        let value = self.read_erased(Box::new(read)).await?;
+        Ok(*value
+            .downcast()
+            .expect("the closure has returned this type"))
+    }
+
+    /// The part of [`Handle::read`] that is compiled once, and not for each of its hundreds of closures.
+    fn read_erased(
+        &self,
+        read: ReadFn<Box<dyn Any + Send>>,
+    ) -> BoxFuture<'_, Result<Box<dyn Any + Send>, Unavailable>> {
         let (sender, receiver) = oneshot::channel();
         let read = Box::new(move |engine: &Engine| drop(sender.send(read(engine))));
-        self.ask(Request::Read(read), receiver, REQUEST_TIMEOUT)
-            .await
+        Box::pin(self.ask(Request::Read(read), receiver, REQUEST_TIMEOUT))
     }
 
     /// Passes a measurement to the engine without waiting. It is dropped if the driver's queue is full, which loses

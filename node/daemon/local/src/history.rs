@@ -99,7 +99,7 @@ impl History {
         };
         let (done, written) = oneshot::channel();
         // Sending blocks while the queue is full.
-        let sent = tokio::task::spawn_blocking(move || writer.send(WriterRequest::Flush(done)));
+        let sent = starling_spawn::spawn_blocking(move || writer.send(WriterRequest::Flush(done)));
         if matches!(sent.await, Ok(Ok(()))) {
             let _ = written.await;
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::{Epoch, NodeId, TaskId};
 use tokio::time::Instant;
 
@@ -16,17 +17,17 @@ pub struct Notes {
     /// Why the user's directory of certificates yields none.
     pub certificates_error: Option<String>,
     /// The cause of each failing check. The flag in the key marks health checks.
-    pub failed_checks: BTreeMap<((TaskId, Epoch), bool), String>,
+    pub failed_checks: SortedMap<((TaskId, Epoch), bool), String>,
     /// For each node ID that two daemons share, when that was last seen, and the message.
-    clones: BTreeMap<NodeId, (Instant, String)>,
+    clones: SortedMap<NodeId, (Instant, String)>,
     /// Why a member refused this node, unless a later handshake has succeeded.
     pub refusal: Option<String>,
     /// Labels that the driver publishes, or with `None` removes.
-    pub labels: BTreeMap<String, Option<String>>,
+    pub labels: SortedMap<String, Option<String>>,
     /// The reason for this node's state in an upgrade.
     pub upgrade: Option<String>,
     /// The last poll of each repository that this node polls.
-    pub follows: BTreeMap<String, starling_api::fleet::FollowView>,
+    pub follows: SortedMap<String, starling_api::fleet::FollowView>,
     /// The failure of the last scheduled pull of each job, by its qualified name.
     pub failed_pulls: BTreeMap<String, String>,
     /// When an external proxy last read the published names.

@@ -14,7 +14,6 @@ mod sources;
 #[allow(clippy::unwrap_used)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -22,6 +21,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use starling_engine::Engine;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_units::Backoff;
 use starling_wire::{Epoch, JobSpec, TaskId};
 use tokio::sync::Notify;
@@ -85,7 +85,7 @@ impl Shipper {
 
     /// Adds the tasks that an earlier daemon has started.
     pub fn adopt(&self, engine: &Engine) {
-        let specs: BTreeMap<_, _> = engine.hosted().map(|it| (it.job, it.spec)).collect();
+        let specs: SortedMap<_, _> = engine.hosted().map(|it| (it.job, it.spec)).collect();
         let unknown = JobSpec::default();
         for held in engine.held() {
             let spec = specs.get(&held.task.job).copied().flatten();
@@ -116,7 +116,7 @@ impl Shipper {
     }
 
     /// `held` returns the tasks that may still write, if they are known.
-    async fn run_with<F: Future<Output = Option<BTreeSet<Key>>>>(
+    async fn run_with<F: Future<Output = Option<SortedSet<Key>>>>(
         &self,
         held: impl Fn() -> F,
         stop: impl Future<Output = ()>,

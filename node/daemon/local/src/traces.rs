@@ -1,12 +1,12 @@
 //! OpenTelemetry traces of jobs: one span per job, with a child span for each step of its tasks. Spans are derived from
 //! the acting owner's events and sent to a collector as OTLP/JSON, which needs no library.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use starling_api::{Event, EventKind, TaskState};
+use starling_sorted::SortedMap;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ impl Tracer {
     pub fn start(url: &str, node: &str) -> Self {
         let (events, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let url = format!("{}/v1/traces", url.trim_end_matches('/'));
-        tokio::spawn(export(url, node.to_owned(), receiver));
+        starling_spawn::spawn(export(url, node.to_owned(), receiver));
         Self(events)
     }
 
@@ -101,7 +101,7 @@ fn id(of: &str, bytes: usize) -> String {
 /// Open steps, keyed by job or task ID, and completed spans.
 #[derive(Debug, Default)]
 struct Spans {
-    open: BTreeMap<String, Step>,
+    open: SortedMap<String, Step>,
     done: Vec<Value>,
 }
 

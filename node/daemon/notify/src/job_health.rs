@@ -1,9 +1,9 @@
 //! Turns lasting changes in the health of jobs into events.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_api::{EventKind, JobCondition, JobSummary, TargetState, UpdateState};
+use starling_sorted::SortedMap;
 use tokio::time::Instant;
 
 /// A problem of a job, across its versions.
@@ -20,14 +20,14 @@ pub struct HealthTracker {
     /// How long a change must last before it is reported.
     delay: Duration,
     /// By qualified name.
-    episodes: BTreeMap<String, Episode>,
+    episodes: SortedMap<String, Episode>,
 }
 
 impl HealthTracker {
     pub const fn new(delay: Duration) -> Self {
         Self {
             delay,
-            episodes: BTreeMap::new(),
+            episodes: SortedMap::new(),
         }
     }
 
@@ -37,7 +37,7 @@ impl HealthTracker {
         jobs: &[JobSummary],
         now: Instant,
     ) -> Vec<(EventKind, String, String)> {
-        let mut worst: BTreeMap<String, &JobSummary> = BTreeMap::new();
+        let mut worst: SortedMap<String, &JobSummary> = SortedMap::new();
         for job in jobs.iter().filter(|job| !has_own_event(job)) {
             let known = worst.entry(job.qualified_name()).or_insert(job);
             if job.health().state < known.health().state {

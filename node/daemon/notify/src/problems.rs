@@ -1,10 +1,10 @@
 //! Tracks the cluster's problems. A persistent problem is reported once, and again when it is resolved.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_api::text::clock_off;
 use starling_api::{Event, EventKind, LOW_DISK, NodeState, NodeView};
+use starling_sorted::SortedMap;
 use tokio::time::Instant;
 
 /// A nearly full disk has recovered at this free fraction.
@@ -37,9 +37,9 @@ pub struct Problems {
     /// Minimum duration of a problem before it is reported.
     delay: Duration,
     /// Keyed by node ID and kind of problem.
-    nodes: BTreeMap<(String, &'static str), Problem>,
+    nodes: SortedMap<(String, &'static str), Problem>,
     /// The topic keys of missed targets, each with whether this node sent the notification.
-    targets: BTreeMap<String, bool>,
+    targets: SortedMap<String, bool>,
     /// Notifications from events, returned by the next poll.
     news: Vec<Notification>,
 }
@@ -48,8 +48,8 @@ impl Problems {
     pub const fn new(delay: Duration) -> Self {
         Self {
             delay,
-            nodes: BTreeMap::new(),
-            targets: BTreeMap::new(),
+            nodes: SortedMap::new(),
+            targets: SortedMap::new(),
             news: Vec::new(),
         }
     }

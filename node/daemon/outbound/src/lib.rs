@@ -182,7 +182,7 @@ impl Client {
             let is_secure = is_https(&target.origin)
                 || proxy.as_ref().is_some_and(|proxy| is_https(proxy.uri()));
             let tls = if is_secure {
-                let loaded = tokio::task::spawn_blocking(self.tls).await;
+                let loaded = starling_spawn::spawn_blocking(self.tls).await;
                 loaded.map_err(|error| HttpError::NoCertificates(error.into()))??
             } else {
                 connect::no_tls()?

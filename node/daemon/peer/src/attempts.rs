@@ -1,9 +1,8 @@
 //! Chooses the attempt of a task to read, from the nodes' answers to `PeerRequest::Attempts`. The attempt with the
 //! highest epoch is the latest.
 
-use std::collections::BTreeMap;
-
 use starling_api::{ApiError, NodeRef, TaskState, TaskView, codes};
+use starling_sorted::SortedMap;
 use starling_wire::Epoch;
 
 use super::logs::StoredAttempts;
@@ -25,9 +24,9 @@ pub struct Source {
 #[derive(Debug, Default)]
 pub struct Survey {
     /// The latest attempt of each task.
-    latest: BTreeMap<u32, (Epoch, NodeRef)>,
+    latest: SortedMap<u32, (Epoch, NodeRef)>,
     /// For each task, a node on which retention has deleted its output.
-    removed: BTreeMap<u32, NodeRef>,
+    removed: SortedMap<u32, NodeRef>,
     /// The nodes that did not answer, each with the reason.
     pub unanswered: Vec<(NodeRef, &'static str)>,
 }

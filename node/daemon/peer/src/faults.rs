@@ -1,9 +1,9 @@
 //! One node's part of an injected fault.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use starling_sorted::SortedSet;
 use starling_wire::{NodeId, TaskId};
 
 /// One node's action in a fault.
@@ -25,7 +25,7 @@ pub struct Part {
 pub enum FaultEffect {
     /// Blocks traffic between the node and these peers.
     Block {
-        peers: BTreeSet<NodeId>,
+        peers: SortedSet<NodeId>,
         block: Block,
     },
     /// Drops this fraction of outgoing frames.
@@ -41,9 +41,9 @@ pub enum FaultEffect {
     /// Kills the node's tasks.
     Kill,
     /// Kills these tasks.
-    KillTasks(BTreeSet<TaskId>),
+    KillTasks(SortedSet<TaskId>),
     /// Freezes these tasks.
-    PauseTasks(BTreeSet<TaskId>),
+    PauseTasks(SortedSet<TaskId>),
 }
 
 /// The traffic that is blocked between a node and a peer.

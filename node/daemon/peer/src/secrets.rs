@@ -1,10 +1,10 @@
 //! Requests about secrets. `starling-secrets` authorises and answers them.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use starling_engine::ClaimProof;
+use starling_sorted::SortedSet;
 use starling_wire::secrets::SecretVersion;
 use starling_wire::{Digest, JobId, NodeId, Signature, TaskId};
 
@@ -34,12 +34,12 @@ pub struct Order {
     /// each version that the node knew.
     pub at_ms: u64,
     /// The versions that the node knew, except the removed ones.
-    follows: BTreeSet<SecretVersion>,
+    follows: SortedSet<SecretVersion>,
 }
 
 impl Order {
     pub fn new(at_ms: u64, known: impl IntoIterator<Item = SecretVersion>) -> Self {
-        let mut follows = BTreeSet::from_iter(known);
+        let mut follows = SortedSet::from_iter(known);
         while follows.len() > MAX_FOLLOWED {
             follows.pop_first();
         }
@@ -74,7 +74,7 @@ pub struct Entry {
     /// Whether the version was removed. The entry remains, so that a holder that was off learns of the removal.
     pub is_removed: bool,
     /// The nodes that have been given the value.
-    pub exposed: BTreeSet<NodeId>,
+    pub exposed: SortedSet<NodeId>,
     /// `None` for a version that a release before 0.4.0 stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order: Option<Order>,
@@ -88,7 +88,7 @@ impl Entry {
             created_at_ms: 0,
             from_file: false,
             is_removed: false,
-            exposed: BTreeSet::new(),
+            exposed: SortedSet::new(),
             order: None,
         }
     }

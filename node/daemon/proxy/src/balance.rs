@@ -1,8 +1,7 @@
 //! Chooses the task for a connection.
 
-use std::collections::BTreeMap;
-
 use rand::{Rng, RngExt as _};
+use starling_sorted::SortedMap;
 
 /// Maximum number of tasks of one rank that are tried for one connection.
 const MAX_ATTEMPTS: usize = 4;
@@ -43,14 +42,14 @@ impl Prefer {
 /// The tasks that a connection has not tried yet. Each rank has its own limit of attempts, so that any number of broken
 /// tasks cannot hide those of the next rank.
 pub(crate) struct Attempts<T> {
-    ranks: BTreeMap<u8, Vec<T>>,
+    ranks: SortedMap<u8, Vec<T>>,
     /// Number of attempts at the lowest rank.
     made: usize,
 }
 
 impl<T> Attempts<T> {
     pub(crate) fn new(tasks: Vec<T>, rank: impl Fn(&T) -> u8) -> Self {
-        let mut ranks: BTreeMap<u8, Vec<T>> = BTreeMap::new();
+        let mut ranks: SortedMap<u8, Vec<T>> = SortedMap::new();
         for task in tasks {
             ranks.entry(rank(&task)).or_default().push(task);
         }

@@ -1,11 +1,11 @@
 //! Service endpoints, as nodes report them to each other.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::route::Route;
 use starling_wire::runtime::{Alias, PortMap};
 use starling_wire::{
@@ -34,8 +34,8 @@ pub struct Endpoint {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub udp: Vec<u16>,
     /// Its container networks, with its aliases in each, in the syntax of [`Alias`].
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub networks: BTreeMap<String, Vec<String>>,
+    #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
+    pub networks: SortedMap<String, Vec<String>>,
     /// Its published names, for a worker that gets no [`JobRoutes`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub publish: Vec<Publish>,
@@ -237,7 +237,7 @@ pub struct JobNodes {
     pub names: Endpoint,
     pub owners: Vec<NodeId>,
     /// The nodes that run its tasks. Only the acting owner knows them.
-    pub hosts: BTreeSet<NodeId>,
+    pub hosts: SortedSet<NodeId>,
 }
 
 /// A node's report of its endpoints.

@@ -95,7 +95,7 @@ impl Ingress {
             draining,
             closing: self.closing.clone(),
         };
-        tokio::spawn(Arc::new(server).serve(listener, tls.transpose()?));
+        starling_spawn::spawn(Arc::new(server).serve(listener, tls.transpose()?));
         Ok(())
     }
 

@@ -12,13 +12,13 @@ mod serve;
 mod tests;
 mod tls;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use starling_sorted::SortedMap;
 use starling_wire::NodeId;
 use tokio::net::UnixStream;
 use tokio::sync::Semaphore;
@@ -54,7 +54,7 @@ pub(crate) type Remote = Either<Session, UnixStream>;
 pub(crate) struct Links {
     tls: Arc<Tls>,
     faults: Arc<dyn Impairment>,
-    peers: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
+    peers: Mutex<SortedMap<NodeId, Arc<Peer>>>,
     inbound: Semaphore,
     unproven: Semaphore,
     /// Closes the idle links from other nodes.

@@ -1,6 +1,5 @@
 //! Connections to the tasks of this node.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -8,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use starling_exec::{PROJECT_USERS, listeners};
 use starling_peer::caller::{Caller, header};
+use starling_sorted::SortedMap;
 use starling_wire::Transport;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpStream, UdpSocket};
@@ -22,7 +22,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The ports of this node's report, each with its address while connections to it succeed.
 #[derive(Default)]
-pub(crate) struct Addresses(Mutex<BTreeMap<PortId, Option<TaskAddress>>>);
+pub(crate) struct Addresses(Mutex<SortedMap<PortId, Option<TaskAddress>>>);
 
 type PortId = (Key, Transport, u16);
 
@@ -42,7 +42,7 @@ impl Addresses {
 impl Listener {
     /// Whether the right user listens at an address. A job can name any port of the node, and the firewall lets root pass.
     pub async fn is_at(self, at: SocketAddr) -> bool {
-        let users = tokio::task::spawn_blocking(move || listeners(at)).await;
+        let users = starling_spawn::spawn_blocking(move || listeners(at)).await;
         users.is_ok_and(|users| match self {
             Self::Project(user) => users == [user].into(),
             Self::Unisolated => users.range(PROJECT_USERS).next().is_none(),

@@ -1,12 +1,12 @@
 //! Counts this node's connections and requests to each placement.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use starling_placement::sizing::{Latencies, RequestCounts};
+use starling_sorted::SortedSet;
 use starling_wire::{JobId, NodeId};
 use tokio::time::Instant;
 
@@ -48,7 +48,7 @@ struct Meter {
     begun: u64,
     unanswered: usize,
     /// The time at which each unanswered request becomes overdue, and its sequence number.
-    deadlines: BTreeSet<(Instant, u64)>,
+    deadlines: SortedSet<(Instant, u64)>,
 }
 
 impl Meters {
@@ -93,7 +93,7 @@ impl Meters {
             first: None,
             begun: 0,
             unanswered: 0,
-            deadlines: BTreeSet::new(),
+            deadlines: SortedSet::new(),
         });
         meter.open += 1;
         meter.counts.open += u32::from(purpose != Purpose::HealthCheck);

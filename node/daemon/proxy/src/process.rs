@@ -1,12 +1,12 @@
 //! The proxy's main loop: it serves one daemon after another, and applies their orders.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::{Ed25519, NodeId, Signer as _, Transport};
 use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
@@ -63,7 +63,7 @@ pub fn main(socket: &Path) -> io::Result<()> {
 /// What one daemon has sent.
 #[derive(Default)]
 struct Knowledge {
-    reports: BTreeMap<NodeId, Arc<EndpointSet>>,
+    reports: SortedMap<NodeId, Arc<EndpointSet>>,
     routes: Option<Arc<Routes>>,
     certificates: Arc<Vec<Credential>>,
 }
@@ -123,7 +123,7 @@ struct Parts {
 struct Process {
     daemon: Arc<Daemon>,
     parts: Option<Parts>,
-    kept: BTreeMap<Label, Entry>,
+    kept: SortedMap<Label, Entry>,
     cluster: Arc<Cluster>,
     present: Knowledge,
     /// That of the previous daemon, and the time until which it applies.
@@ -328,7 +328,7 @@ impl Process {
             }
         } else {
             let router = Arc::new(Router::new(seed, Arc::clone(&self.daemon))?);
-            tokio::spawn(wait::keep_awake(Arc::clone(&router)));
+            starling_spawn::spawn(wait::keep_awake(Arc::clone(&router)));
             let ingress = Ingress::new(Arc::clone(&router));
             self.parts = Some(Parts { router, ingress });
         }
@@ -373,13 +373,13 @@ impl Process {
         match role.clone() {
             Role::Unused => {}
             Role::Service(Transport::Tcp, to) => {
-                tokio::spawn(
+                starling_spawn::spawn(
                     until.run_until_cancelled_owned(Proxy { router, to }.serve(listener()?)),
                 );
             }
             Role::Service(Transport::Udp, to) => {
                 let socket = UdpSocket::from_std(descriptor.try_clone()?.into())?;
-                tokio::spawn(
+                starling_spawn::spawn(
                     until.run_until_cancelled_owned(datagrams::serve(Proxy { router, to }, socket)),
                 );
             }

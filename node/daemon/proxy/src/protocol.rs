@@ -3,7 +3,7 @@
 //! After an upgrade, the daemon talks to the proxy of another version until that has drained. Messages and fields may
 //! therefore only be added. A receiver skips those that it does not know.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, SocketAddrV4};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use starling_peer::caller::Caller;
 use starling_placement::sizing::{Latencies, RequestCounts};
+use starling_sorted::SortedMap;
 use starling_wire::route::{IpRange, Route};
 use starling_wire::{JobId, NodeId, Transport};
 
@@ -131,7 +132,7 @@ pub struct IngressPort {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Cluster {
-    pub members: BTreeMap<NodeId, Member>,
+    pub members: SortedMap<NodeId, Member>,
     /// Whether `members` may be incomplete, because a shared secret admits nodes.
     pub is_open: bool,
     pub isolated_projects: BTreeSet<String>,

@@ -106,7 +106,7 @@ impl Proxy {
         {
             return true;
         }
-        let users = tokio::task::spawn_blocking(move || senders(transport, from)).await;
+        let users = starling_spawn::spawn_blocking(move || senders(transport, from)).await;
         users.is_ok_and(|users| {
             !users.is_empty() && self.to.task_user.is_none_or(|it| !users.contains(&it))
         })

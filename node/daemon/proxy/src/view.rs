@@ -1,14 +1,14 @@
 //! The reports of all reachable nodes at one time, and the tasks in them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use rustc_hash::FxHashMap;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobId, NodeId, Transport};
 
 use crate::endpoint::{Endpoint, EndpointSet, ServiceQuery, Sleeper};
 
-pub type Ports = BTreeSet<(Transport, u16)>;
+pub type Ports = SortedSet<(Transport, u16)>;
 
 /// A task and its node.
 #[derive(Clone, Debug)]
@@ -19,7 +19,7 @@ pub struct LocatedEndpoint {
 
 #[derive(Debug, Default)]
 pub struct View {
-    reports: BTreeMap<NodeId, Arc<EndpointSet>>,
+    reports: SortedMap<NodeId, Arc<EndpointSet>>,
     /// Built at the first query.
     index: OnceLock<Index>,
 }
@@ -39,20 +39,20 @@ pub(crate) struct JobTasks {
 }
 
 impl View {
-    pub const fn new(reports: BTreeMap<NodeId, Arc<EndpointSet>>) -> Self {
+    pub const fn new(reports: SortedMap<NodeId, Arc<EndpointSet>>) -> Self {
         Self {
             reports,
             index: OnceLock::new(),
         }
     }
 
-    pub const fn reports(&self) -> &BTreeMap<NodeId, Arc<EndpointSet>> {
+    pub const fn reports(&self) -> &SortedMap<NodeId, Arc<EndpointSet>> {
         &self.reports
     }
 
     fn index(&self) -> &Index {
         self.index.get_or_init(|| {
-            let leaving = BTreeSet::from_iter(self.reports.values().flat_map(|it| &it.leaving));
+            let leaving = SortedSet::from_iter(self.reports.values().flat_map(|it| &it.leaving));
             let mut index = Index::default();
             for (&node, report) in &self.reports {
                 let locate = |endpoint: &Endpoint| {

@@ -1,10 +1,10 @@
 //! Holds a client until a task is ready, and wakes sleeping services meanwhile.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use starling_sorted::SortedMap;
 use starling_wire::JobId;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -40,7 +40,7 @@ type Waker = Arc<AbortOnDropHandle<()>>;
 
 /// The services that this node is waking. All clients of a service share one [`Waker`].
 #[derive(Default)]
-pub(crate) struct Wakers(Mutex<BTreeMap<JobId, Weak<AbortOnDropHandle<()>>>>);
+pub(crate) struct Wakers(Mutex<SortedMap<JobId, Weak<AbortOnDropHandle<()>>>>);
 
 impl Wakers {
     fn wake(&self, router: &Router, job: JobId) -> Waker {
@@ -49,7 +49,7 @@ impl Wakers {
             return waker;
         }
         wakers.retain(|_, waker| waker.strong_count() > 0);
-        let requests = tokio::spawn({
+        let requests = starling_spawn::spawn({
             let daemon = Arc::clone(&router.daemon);
             async move {
                 loop {

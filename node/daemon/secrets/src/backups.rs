@@ -1,10 +1,9 @@
 //! Secrets in the backups of the cluster, and the settings of those backups, which are a secret themselves.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
 use starling_api::{ApiError, SetSecret};
 use starling_peer::secrets::{Entry, Recipient, SecretId};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::SecretVersion;
 
 use crate::order::History;
@@ -38,7 +37,7 @@ pub struct SecretsForBackup {
     /// Each secret's oldest version is first.
     pub saved: Vec<SavedSecret>,
     /// The versions that no reachable admin could supply.
-    pub missing: BTreeSet<SecretId>,
+    pub missing: SortedSet<SecretId>,
 }
 
 impl Secrets {
@@ -134,8 +133,8 @@ impl Secrets {
         &self,
         saved: &[SavedSecret],
         key: &SealingKey,
-    ) -> Result<BTreeMap<SecretId, SecretVersion>, ApiError> {
-        let mut renamed = BTreeMap::new();
+    ) -> Result<SortedMap<SecretId, SecretVersion>, ApiError> {
+        let mut renamed = SortedMap::new();
         let store = |secret: &SavedSecret, from_file| {
             let request = SetSecret {
                 project: secret.id.project.clone(),
@@ -182,7 +181,7 @@ impl Secrets {
     }
 }
 
-fn latest(saved: &[SavedSecret]) -> BTreeMap<(&str, &str), &SavedSecret> {
+fn latest(saved: &[SavedSecret]) -> SortedMap<(&str, &str), &SavedSecret> {
     saved
         .iter()
         .map(|it| ((&*it.id.project, &*it.id.name), it))

@@ -1,9 +1,8 @@
 //! The reply type of each request about secrets.
 
-use std::collections::BTreeSet;
-
 use starling_engine::ClaimProof;
 use starling_peer::secrets::{Entry, Recipient, SecretCall, SecretId};
+use starling_sorted::SortedSet;
 use starling_spec::SecretVersion;
 use starling_types::ids::{Digest, JobId, NodeId, TaskId};
 use starling_types::sign::Signature;
@@ -23,16 +22,16 @@ starling_peer::calls! {
     pub(crate) Certificates -> Vec<Entry>;
     pub(crate) Certificate(id: SecretId, to: Recipient) -> Sealed;
     pub(crate) Login(project: String, name: String) -> Vec<Entry>;
-    pub(crate) Uses -> BTreeSet<Use>;
+    pub(crate) Uses -> SortedSet<Use>;
     pub(crate) Waiting(task: TaskId) -> Option<String>;
     pub(crate) IsUnfinished(job: JobId) -> Option<bool>;
     pub(crate) Removed(ids: Vec<SecretId>) -> Vec<SecretId>;
-    pub(crate) Standby -> BTreeSet<JobSecret>;
+    pub(crate) Standby -> SortedSet<JobSecret>;
     pub(crate) Relayed(node: NodeId) -> Vec<SecretId>;
     pub(crate) BackUp(state: Digest) -> Vec<Signed>;
     pub(crate) Manifest -> Signed;
     pub(crate) Backup(alias: Digest) -> Signed;
-    pub(crate) BackedUp -> BTreeSet<Digest>;
+    pub(crate) BackedUp -> SortedSet<Digest>;
     pub(crate) Backups -> Inventory;
     pub(crate) StoredBackup(alias: Digest) -> Signed;
     pub(crate) HandOver(entries: Vec<Entry>, signature: Signature) -> Vec<Entry>;

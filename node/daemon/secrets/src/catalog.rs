@@ -1,7 +1,6 @@
 //! The entries and sealed values that a node stores, one file for each version. Methods that change or read a file
 //! block.
 
-use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -10,6 +9,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_local::identity::write_secret;
 use starling_peer::secrets::{Entry, SecretId};
+use starling_sorted::SortedMap;
 use starling_spec::secrets::MAX_VALUE;
 use starling_types::codec;
 use starling_types::ids::NodeId;
@@ -35,7 +35,7 @@ pub(crate) struct Catalog {
     dir: PathBuf,
     key: SealingKey,
     /// Never locked during I/O, so that asynchronous code can read it.
-    entries: Mutex<BTreeMap<SecretId, Entry>>,
+    entries: Mutex<SortedMap<SecretId, Entry>>,
     /// Locked during each change.
     writer: Mutex<()>,
     changes: watch::Sender<u64>,
@@ -62,7 +62,7 @@ fn read(path: &Path) -> Result<Record, SecretError> {
 impl Catalog {
     /// Loads the entries. A file that this node cannot read is skipped, so that another holder replaces it.
     pub(crate) fn open(dir: &Path, key: SealingKey) -> Result<Self, SecretError> {
-        let mut entries = BTreeMap::new();
+        let mut entries = SortedMap::new();
         for path in open_dir(dir)? {
             if path.extension().is_some() {
                 // The remainder of an interrupted write.

@@ -1,9 +1,8 @@
 //! The TLS secrets of an ingress node. It keeps sealed copies, so that it serves them after a restart without a holder.
 
-use std::collections::BTreeMap;
-
 use starling_api::ApiError;
 use starling_peer::secrets::{Entry, SecretId};
+use starling_sorted::SortedMap;
 use starling_spec::secrets::TLS_PREFIX;
 use starling_types::ids::NodeId;
 use zeroize::Zeroizing;
@@ -29,7 +28,7 @@ impl Secrets {
         let call = call::Certificates;
         let (answers, _) = self.ask_each(holders, &call).await;
         let own = self.0.certificates.entries(|_| true);
-        let mut known: BTreeMap<SecretId, Entry> = BTreeMap::new();
+        let mut known: SortedMap<SecretId, Entry> = SortedMap::new();
         for entry in own.iter().chain(answers.iter().flat_map(|(_, it)| it)) {
             learn(&mut known, entry);
         }

@@ -1,6 +1,5 @@
 //! A host's sealed copies of the values that its jobs use. With them, it restarts a task without a holder.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -8,6 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use starling_local::identity::write_secret;
 use starling_peer::secrets::SecretId;
+use starling_sorted::SortedMap;
 use starling_types::codec;
 use starling_types::ids::JobId;
 
@@ -41,7 +41,7 @@ struct Usage {
 pub(crate) struct Copies {
     dir: PathBuf,
     key: SealingKey,
-    jobs: Mutex<BTreeMap<JobId, Usage>>,
+    jobs: Mutex<SortedMap<JobId, Usage>>,
 }
 
 impl Copies {

@@ -1,9 +1,9 @@
 //! The rules that decide which nodes store a secret, and which versions remain. They are pure functions.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use starling_peer::secrets::{Entry, SecretId};
+use starling_sorted::{Order as _, SortedMap};
 use starling_spec::SecretVersion;
 use starling_spec::secrets::TLS_PREFIX;
 use starling_types::ids::{NodeId, rendezvous};
@@ -23,7 +23,7 @@ pub(crate) fn rank(project: &str, name: &str, admins: &[NodeId]) -> Vec<NodeId> 
     let hash = blake3::hash(format!("{project}/{name}").as_bytes());
     let key = NodeId(*hash.as_bytes()).head();
     let mut ranked = admins.to_vec();
-    ranked.sort_by_key(|node| (Reverse(rendezvous(key, node.head())), *node));
+    ranked.order_by_key(|node| (Reverse(rendezvous(key, node.head())), *node));
     ranked
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn may_drop(
     me: NodeId,
     own: &Entry,
     admins: &[NodeId],
-    confirmed: &BTreeMap<NodeId, Entry>,
+    confirmed: &SortedMap<NodeId, Entry>,
 ) -> bool {
     let holders = holders(&own.id, admins);
     let has_it = |node| confirmed.get(node).is_some_and(|it| covers(it, own));
@@ -67,9 +67,9 @@ pub(crate) fn obsolete(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
     use proptest::prelude::*;
+    use starling_sorted::SortedSet;
 
     use super::*;
     use crate::catalog::tests::{entry, id};
@@ -81,14 +81,14 @@ mod tests {
 
     /// One repair by `me`, whose offers reach only `reachable`.
     fn repair(
-        stored: &mut BTreeMap<NodeId, Entry>,
+        stored: &mut SortedMap<NodeId, Entry>,
         me: NodeId,
         (admins, reachable): (&[NodeId], &[NodeId]),
     ) {
         let Some(mut own) = stored.get(&me).cloned() else {
             return;
         };
-        let mut confirmed = BTreeMap::new();
+        let mut confirmed = SortedMap::new();
         for node in holders(&own.id, admins) {
             if reachable.contains(&node) {
                 let theirs = stored.entry(node).or_insert_with(|| own.clone());
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn the_loss_of_a_holder_replaces_only_that_holder() {
-        let (mut admins, mut chosen) = (nodes(0xff), BTreeSet::new());
+        let (mut admins, mut chosen) = (nodes(0xff), SortedSet::new());
         for name in 0..40 {
             chosen.extend(holders(&id(&name.to_string(), 1), &admins));
         }
@@ -136,7 +136,7 @@ mod tests {
             removal in prop::option::of(0..60_usize),
         ) {
             let all = nodes(0xff);
-            let mut stored = BTreeMap::from([(all[0], entry("db", 1))]);
+            let mut stored = SortedMap::from([(all[0], entry("db", 1))]);
             let mut is_removed = false;
             for (step, (node, view, reachable)) in steps.into_iter().enumerate() {
                 if removal == Some(step) && let Some(mut one) = stored.last_entry() {
@@ -150,8 +150,8 @@ mod tests {
             for node in all.iter().chain(&all) {
                 repair(&mut stored, *node, (&all, &all));
             }
-            let expected = BTreeSet::from_iter(holders(&id("db", 1), &all));
-            let nodes = BTreeSet::from_iter(stored.keys().copied());
+            let expected = SortedSet::from_iter(holders(&id("db", 1), &all));
+            let nodes = SortedSet::from_iter(stored.keys().copied());
             prop_assert!(nodes == expected || is_removed && nodes.is_superset(&expected));
             prop_assert!(stored.values().all(|it| it.is_removed == is_removed));
         }

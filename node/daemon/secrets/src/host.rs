@@ -1,6 +1,5 @@
 //! Obtains the secrets of the tasks that start on this node.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,6 +8,7 @@ use starling_api::{ApiError, codes};
 use starling_engine::{ClaimProof, Engine};
 use starling_exec::Launch;
 use starling_peer::secrets::SecretId;
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_spec::{JobSpec, SecretRef};
 use starling_types::ids::{JobId, NodeId, TaskId};
 use starling_units::Backoff;
@@ -39,7 +39,7 @@ pub(crate) fn id_of(spec: &JobSpec, secret: &SecretRef) -> Option<SecretId> {
 
 /// The jobs whose tasks are obtaining values. The tasks of a job take turns, so that a holder is asked once.
 #[derive(Default)]
-pub(crate) struct Waits(Mutex<BTreeMap<JobId, Arc<Wait>>>);
+pub(crate) struct Waits(Mutex<SortedMap<JobId, Arc<Wait>>>);
 
 #[derive(Default)]
 struct Wait {
@@ -225,22 +225,22 @@ fn standbys(engine: &Engine, job: JobId) -> Vec<NodeId> {
     let owners = records
         .flat_map(|it| &it.owners)
         .chain(hosted.iter().flat_map(|it| it.owners));
-    let mut nodes = Vec::from_iter(BTreeSet::from_iter(owners.copied()));
+    let mut nodes = Vec::from_iter(SortedSet::from_iter(owners.copied()));
     nodes.retain(|node| {
         let is_live = *node == gossip.me() || gossip.state(node).is_some_and(|it| it.is_live());
         is_live && !engine.roster().is_admin(node)
     });
-    nodes.sort_by_key(|node| *node != gossip.me());
+    nodes.order_by_key(|node| *node != gossip.me());
     nodes
 }
 
-fn needs(engine: &Engine, jobs: Vec<JobId>) -> BTreeMap<JobId, Need> {
+fn needs(engine: &Engine, jobs: Vec<JobId>) -> SortedMap<JobId, Need> {
     let need = |job| match engine.job(job) {
         Some(record) if record.state.is_over() => (job, Need::Finished),
         Some(record) if keeps(engine, record) => (job, Need::Standby),
         _ => (job, Need::Unknown),
     };
-    let mut needs: BTreeMap<_, _> = jobs.into_iter().map(need).collect();
+    let mut needs: SortedMap<_, _> = jobs.into_iter().map(need).collect();
     for hosted in engine.hosted() {
         needs.entry(hosted.job).and_modify(|it| *it = Need::Hosted);
     }

@@ -39,7 +39,6 @@ mod standby;
 mod survey;
 mod tmpfs;
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -54,6 +53,7 @@ use starling_peer::Peers;
 use starling_peer::call::Call;
 use starling_peer::secrets::{SecretCall, SecretId};
 use starling_placement::Capability;
+use starling_sorted::{Order as _, SortedSet};
 use starling_spec::Epoch;
 use starling_trust::audit::Audit;
 pub use starling_trust::members::INGRESS_GRANT;
@@ -104,7 +104,7 @@ struct Shared {
     /// The nodes to which this one has released values as a standby. The entries have no values.
     relayed: Catalog,
     /// The versions that this standby knows to be removed.
-    withdrawn: Mutex<BTreeSet<SecretId>>,
+    withdrawn: Mutex<SortedSet<SecretId>>,
     backups: recovery::Store,
     tmpfs: Tmpfs,
     waits: host::Waits,
@@ -119,7 +119,7 @@ impl Secrets {
     }
 
     /// Opens the stored secrets, and deletes the clear values of allocations that are not in `held`. Blocks.
-    pub fn open(data_dir: &Path, node: Parts, held: &BTreeSet<Key>) -> Result<Self, SecretError> {
+    pub fn open(data_dir: &Path, node: Parts, held: &SortedSet<Key>) -> Result<Self, SecretError> {
         let dir = data_dir.join(DIRECTORY);
         Ok(Self(Arc::new(Shared {
             catalog: Catalog::open(&dir.join("held"), node.key.clone())?,
@@ -157,7 +157,7 @@ impl Secrets {
                 member.state.is_live() && label.is_some_and(|it| it == capability.value)
             });
             let nodes = capable.map(|member| member.node).chain([gossip.me()]);
-            Vec::from_iter(BTreeSet::from_iter(nodes))
+            Vec::from_iter(SortedSet::from_iter(nodes))
         };
         Ok(self.0.node.handle.read(read).await?)
     }
@@ -190,7 +190,7 @@ impl Secrets {
         let read =
             move |engine: &Engine| Vec::from_iter(nodes.iter().map(|it| node_ref(engine, it)));
         let mut names = self.0.node.handle.read(read).await?;
-        names.sort_by(|one, other| one.name.cmp(&other.name));
+        names.order_by(|one, other| one.name.cmp(&other.name));
         Ok(names)
     }
 
@@ -242,7 +242,7 @@ impl Secrets {
         work: impl FnOnce(&Shared) -> Result<T, SecretError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let shared = Arc::clone(&self.0);
-        let result = tokio::task::spawn_blocking(move || work(&shared)).await;
+        let result = starling_spawn::spawn_blocking(move || work(&shared)).await;
         Ok(result.map_err(|error| ApiError::internal(error.to_string()))??)
     }
 }

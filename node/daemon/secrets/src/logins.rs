@@ -46,7 +46,7 @@ impl Secrets {
         }
         let request = call::Login(project.to_owned(), name);
         let (answers, _) = self.ask_each(self.admins().await?, &request).await;
-        let mut entries = std::collections::BTreeMap::new();
+        let mut entries = starling_sorted::SortedMap::new();
         for entry in answers.into_iter().flat_map(|it| it.1) {
             entries
                 .entry(entry.id.clone())

@@ -1,7 +1,5 @@
 //! The operations of users, which any admin node performs for the whole cluster.
 
-use std::collections::BTreeSet;
-
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 use starling_api::{
@@ -9,6 +7,7 @@ use starling_api::{
 };
 use starling_engine::Engine;
 use starling_peer::secrets::{Entry, SecretId};
+use starling_sorted::SortedSet;
 use starling_spec::secrets::{MAX_NAME, MAX_VALUE, TLS_PREFIX, is_name};
 use starling_spec::{JobSpec, SecretVersion};
 use starling_types::ids::{Digest, NodeId};
@@ -31,7 +30,7 @@ pub(crate) struct Use {
 }
 
 /// The references of the jobs that a node owns.
-pub(crate) fn uses(engine: &Engine) -> BTreeSet<Use> {
+pub(crate) fn uses(engine: &Engine) -> SortedSet<Use> {
     let all = engine.jobs().flat_map(|job| {
         job.spec.secrets.iter().filter_map(move |secret| {
             let name = Some(job.spec.name.clone()).filter(|name| !name.is_empty());
@@ -111,7 +110,7 @@ fn value_of(request: &SetSecret) -> Result<Value, ApiError> {
 
 impl Secrets {
     /// The references of all jobs, and whether every node responded.
-    async fn all_uses(&self) -> Result<(BTreeSet<Use>, bool), ApiError> {
+    async fn all_uses(&self) -> Result<(SortedSet<Use>, bool), ApiError> {
         let nodes = self.nodes().await?;
         let (answers, silent) = self.ask_each(nodes, &call::Uses).await;
         let uses = answers.into_iter().flat_map(|(_, uses)| uses);
@@ -125,7 +124,7 @@ impl Secrets {
         is_wanted: impl Fn(&Entry) -> bool,
     ) -> Result<Answer<SecretView>, ApiError> {
         let uses = match survey.entries.values().all(|it| it.is_removed) {
-            true => BTreeSet::new(),
+            true => SortedSet::new(),
             false => self.all_uses().await?.0,
         };
         let mut answer = Answer::complete(Vec::new());
@@ -219,7 +218,7 @@ impl Secrets {
             let uses = self.all_uses().await?.0.into_iter();
             let outdated =
                 uses.filter(|it| it.is_active && it.id.is_same_secret(&id) && it.id != id);
-            stored.outdated_jobs = Vec::from_iter(BTreeSet::from_iter(outdated.map(|it| it.job)));
+            stored.outdated_jobs = Vec::from_iter(SortedSet::from_iter(outdated.map(|it| it.job)));
         }
         Ok(stored)
     }
@@ -238,7 +237,7 @@ impl Secrets {
         self.back_up().await;
         let mut confirmed = self.repair(&[entry], &survey.admins).await;
         let mut holders =
-            BTreeSet::from_iter(confirmed.remove(&id).unwrap_or_default().into_keys());
+            SortedSet::from_iter(confirmed.remove(&id).unwrap_or_default().into_keys());
         holders.extend(self.0.catalog.entry(&id).map(|_| self.0.node.me));
         if let Err(error) = self.prune(survey, &id).await {
             tracing::warn!(secret = %id, %error, "cannot remove old versions of a secret");
@@ -269,7 +268,7 @@ impl Secrets {
         };
         let candidates = Vec::from_iter(history.live().rev().take(count));
         let holders = candidates.iter().flat_map(|it| survey.holders(&it.id));
-        let holders = BTreeSet::from_iter(holders.copied());
+        let holders = SortedSet::from_iter(holders.copied());
         let salt = random()?;
         let call = call::Compare {
             project: request.project.clone(),
@@ -283,7 +282,7 @@ impl Secrets {
             let text = "the holders of the secret did not respond";
             return Err(ApiError::new(codes::UNAVAILABLE, text).with_remedy("retry"));
         }
-        let equal = BTreeSet::from_iter(answers.into_iter().flat_map(|(_, versions)| versions));
+        let equal = SortedSet::from_iter(answers.into_iter().flat_map(|(_, versions)| versions));
         // A value that a user stores must outlast `down`.
         let is_suitable = |it: &Entry| request.from_file || !it.from_file;
         let mut candidates = candidates.into_iter();
@@ -320,7 +319,7 @@ impl Secrets {
             .await?;
         self.back_up().await;
         // A node that is no longer a holder may still store a value.
-        let nodes = BTreeSet::from_iter(
+        let nodes = SortedSet::from_iter(
             entries
                 .iter()
                 .flat_map(|it| survey.holders(&it.id))
@@ -344,7 +343,7 @@ impl Secrets {
             return Err(unknown(&request.project, &request.name)
                 .with_remedy("`starling secret ls` lists the secrets with their projects"));
         };
-        let users = BTreeSet::from_iter(removed.items.iter().flat_map(|it| &it.used_by));
+        let users = SortedSet::from_iter(removed.items.iter().flat_map(|it| &it.used_by));
         if let (Some(job), false) = (users.first(), request.force) {
             let text = format!("the job {job} uses the secret {}", first.qualified_name());
             let remedy = "stop the job, or use --force; the job then cannot start on another node";

@@ -1,6 +1,7 @@
 //! The order of a secret's versions. A version follows all that its node knew, and the cluster's time orders the others.
 
 use starling_peer::secrets::{Entry, Order};
+use starling_sorted::Order as _;
 
 /// The versions of one secret with their times, oldest first, including the removed ones.
 pub(crate) struct History<'a>(Vec<(u64, &'a Entry)>);
@@ -21,7 +22,7 @@ impl<'a> History<'a> {
             earliest = first.unwrap_or_default().saturating_add(1);
             timed.extend(times);
         }
-        timed.sort_by_key(|(time, entry)| (*time, entry.id.version));
+        timed.order_by_key(|(time, entry)| (*time, entry.id.version));
         Self(timed)
     }
 
@@ -72,15 +73,15 @@ impl<'a> History<'a> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::collections::BTreeMap;
 
     use proptest::prelude::*;
     use starling_peer::secrets::SecretId;
+    use starling_sorted::SortedMap;
 
     use super::*;
     use crate::catalog::tests::entry;
 
-    type Entries = BTreeMap<SecretId, Entry>;
+    type Entries = SortedMap<SecretId, Entry>;
 
     /// Stores a version at the time `now_ms`, as this version or as an older one does.
     fn set(known: &mut Entries, now_ms: u64, tag: u32, is_older: bool) -> SecretId {

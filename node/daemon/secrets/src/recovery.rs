@@ -15,14 +15,13 @@ mod restore;
 mod schedules;
 mod store;
 
-use std::collections::BTreeSet;
-
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use starling_api::ApiError;
 use starling_engine::Engine;
 use starling_engine::trust::Roster;
 use starling_peer::secrets::{Recipient, SecretId};
+use starling_sorted::SortedSet;
 use starling_types::codec;
 use starling_types::ids::{Digest, NodeId};
 use starling_types::sign::Signature;
@@ -53,8 +52,8 @@ struct Manifest {
     state: Digest,
     /// The cluster's time, in milliseconds since 1970.
     at_ms: u64,
-    live: BTreeSet<Digest>,
-    removed: BTreeSet<Digest>,
+    live: SortedSet<Digest>,
+    removed: SortedSet<Digest>,
     /// The entries of all those versions.
     entries: Sealed,
 }

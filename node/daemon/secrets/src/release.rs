@@ -1,12 +1,11 @@
 //! The rule by which a holder or a standby gives a value to a host or to another standby.
 
-use std::collections::BTreeSet;
-
 use starling_api::{ApiError, codes};
 use starling_engine::trust::ungranted;
 use starling_engine::{ClaimProof, Engine};
 use starling_peer::RESPONSE_TIMEOUT;
 use starling_peer::secrets::SecretId;
+use starling_sorted::SortedSet;
 use starling_spec::JobSpec;
 use starling_types::ids::{JobId, NodeId};
 use tokio::time::timeout;
@@ -52,7 +51,7 @@ impl Secrets {
         &self,
         job: JobId,
         host: NodeId,
-        signers: BTreeSet<NodeId>,
+        signers: SortedSet<NodeId>,
     ) -> Result<bool, ApiError> {
         let (me, roster, mut is_complete) = (self.0.node.me, self.roster(), true);
         let mut live = self.nodes().await?;

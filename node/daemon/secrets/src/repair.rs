@@ -1,6 +1,5 @@
 //! Brings each entry of this node to its holders, and deletes those of which this node is no longer a holder.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +7,7 @@ use futures::future::join_all;
 use starling_api::ApiError;
 use starling_engine::trust::Roster;
 use starling_peer::secrets::{Entry, SecretId};
+use starling_sorted::SortedMap;
 use starling_types::codec;
 use starling_types::ids::NodeId;
 use starling_types::sign::Signature;
@@ -32,7 +32,7 @@ pub(crate) const MAX_OFFER: usize = 32;
 const MAX_OFFER_BYTES: usize = 48 << 10;
 
 /// The entries that each node has confirmed, by version.
-pub(crate) type Confirmed = BTreeMap<SecretId, BTreeMap<NodeId, Entry>>;
+pub(crate) type Confirmed = SortedMap<SecretId, SortedMap<NodeId, Entry>>;
 
 /// Signals the changes of the entries, the roles and the members.
 pub(crate) struct Changes(
@@ -83,7 +83,7 @@ impl Secrets {
             let entries = self.0.catalog.entries(|_| true);
             let confirmed = self.repair(&entries, &state.1).await;
             let is_complete = entries.iter().all(|entry| {
-                let count = confirmed.get(&entry.id).map_or(0, BTreeMap::len);
+                let count = confirmed.get(&entry.id).map_or(0, SortedMap::len);
                 count == holders(&entry.id, &state.1).len()
             });
             let delay = if is_complete {
@@ -97,7 +97,7 @@ impl Secrets {
 
     /// Offers entries of this node to their holders, and returns the holders' confirmations.
     pub(crate) async fn repair(&self, entries: &[Entry], admins: &[NodeId]) -> Confirmed {
-        let mut offers: BTreeMap<NodeId, Vec<SecretId>> = BTreeMap::new();
+        let mut offers: SortedMap<NodeId, Vec<SecretId>> = SortedMap::new();
         for entry in entries {
             for holder in holders(&entry.id, admins) {
                 offers.entry(holder).or_default().push(entry.id.clone());

@@ -1,9 +1,10 @@
 //! The reports about secrets for `status` and `expel`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use starling_api::ApiError;
 use starling_peer::secrets::{Entry, SecretId};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::secrets::TLS_PREFIX;
 use starling_types::ids::NodeId;
 
@@ -34,7 +35,7 @@ pub(crate) fn listed(items: impl IntoIterator<Item = impl ToString>) -> String {
 
 /// One line for each secret, with its versions.
 fn describe<'a>(ids: impl Iterator<Item = &'a SecretId>) -> impl Iterator<Item = String> {
-    let mut secrets: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut secrets: SortedMap<String, Vec<String>> = SortedMap::new();
     for id in ids {
         let versions = secrets.entry(id.to_string()).or_default();
         versions.push(id.version.to_string());
@@ -73,9 +74,9 @@ impl Secrets {
         let (backups, _) = self
             .ask_each(self.backup_nodes().await?, &call::BackedUp)
             .await;
-        let mut backups = BTreeSet::from_iter(backups.into_iter().flat_map(|(_, it)| it));
+        let mut backups = SortedSet::from_iter(backups.into_iter().flat_map(|(_, it)| it));
         let survey = self.survey(None).await?;
-        let mut lone: BTreeMap<NodeId, Vec<&SecretId>> = BTreeMap::new();
+        let mut lone: SortedMap<NodeId, Vec<&SecretId>> = SortedMap::new();
         for history in History::each(survey.entries.values()) {
             let Some(Entry { id, .. }) = history.latest() else {
                 continue;
@@ -128,13 +129,13 @@ impl Secrets {
         // A promoted standby keeps its records.
         let nodes = [workers, self.admins().await?].concat();
         let (survey, (relayed, _)) = tokio::join!(self.survey(None), self.ask_each(nodes, &call));
-        let (survey, relayed) = (survey?, BTreeMap::from_iter(relayed));
+        let (survey, relayed) = (survey?, SortedMap::from_iter(relayed));
         let direct = survey.entries.values().filter(|it| it.is_exposed_to(&node));
-        let mut given = BTreeSet::from_iter(direct.map(|it| &it.id));
+        let mut given = SortedSet::from_iter(direct.map(|it| &it.id));
         given.extend(relayed.values().flatten());
         let mut lines = Vec::from_iter(describe(given.iter().copied()));
         let known = roster.members().keys().chain(&survey.admins).chain([&node]);
-        for other in BTreeSet::from_iter(known.copied()) {
+        for other in SortedSet::from_iter(known.copied()) {
             if survey.has_answer_of(&other) {
                 continue;
             }

@@ -3,8 +3,6 @@
 mod rotation;
 mod standby;
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use data_encoding::BASE64;
 use starling_api::{RemoveSecret, SetSecret};
 use starling_engine::Engine;
@@ -13,6 +11,7 @@ use starling_peer::secrets::SecretId;
 use starling_peer::{PeerRequest, reply};
 use starling_placement::Capability;
 use starling_schedules::{Access, Cluster, Node, Protocol, service};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::{JobSpec, SecretRef};
 use starling_types::NodeId;
 use starling_types::trust::{Action, NodeRole};
@@ -41,8 +40,8 @@ pub(crate) fn start(node: Node) -> Secrets {
         net: node.peers,
         clock: node.clock,
     };
-    let secrets = Secrets::open(&node.dir, parts, &BTreeSet::new()).unwrap();
-    tokio::spawn(secrets.clone().maintain());
+    let secrets = Secrets::open(&node.dir, parts, &SortedSet::new()).unwrap();
+    starling_spawn::spawn(secrets.clone().maintain());
     secrets
 }
 
@@ -81,8 +80,8 @@ pub(crate) async fn remove(secrets: Secrets, name: &str) -> Vec<SecretId> {
 }
 
 /// The running nodes that store each value.
-pub(crate) fn stored(cluster: &Cluster<Secrets>) -> BTreeMap<SecretId, BTreeSet<NodeId>> {
-    let mut stored = BTreeMap::<_, BTreeSet<_>>::new();
+pub(crate) fn stored(cluster: &Cluster<Secrets>) -> SortedMap<SecretId, SortedSet<NodeId>> {
+    let mut stored = SortedMap::<_, SortedSet<_>>::new();
     for (node, secrets) in cluster.daemons() {
         for entry in secrets.0.catalog.entries(|_| true) {
             if !entry.is_removed {
@@ -154,7 +153,7 @@ fn schedule(seed: u64) {
     }
     cluster.end_faults();
     let sets = sets.into_iter().filter_map(|it| cluster.finish(it)?);
-    let mut values: BTreeMap<_, _> = sets.chain([(first.clone(), 100)]).collect();
+    let mut values: SortedMap<_, _> = sets.chain([(first.clone(), 100)]).collect();
     let removals = Vec::from_iter(removals.into_iter().map(|it| cluster.finish(it)));
     let removed: Vec<&SecretId> = removals.iter().flatten().flatten().collect();
     // A removal that a crash interrupted may have taken effect.
@@ -177,7 +176,7 @@ fn schedule(seed: u64) {
         assert_eq!(read.filter(|it| **it == [*value]).count(), holders);
     }
     for (id, nodes) in seen {
-        let exposed: BTreeSet<_> = catalogs()
+        let exposed: SortedSet<_> = catalogs()
             .filter_map(|it| it.entry(&id))
             .flat_map(|it| it.exposed)
             .collect();

@@ -1,6 +1,5 @@
 //! A worker that owns a service or a schedule stores its secrets in advance, so that its tasks start without an admin.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -8,6 +7,7 @@ use starling_api::ApiError;
 use starling_engine::trust::ungranted;
 use starling_engine::{Engine, Job, JobState};
 use starling_peer::secrets::{Entry, SecretId};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::Restart;
 use starling_types::ids::{JobId, NodeId};
 use tokio::time::Instant;
@@ -42,7 +42,7 @@ pub(crate) fn keeps(engine: &Engine, job: &Job) -> bool {
         && ungranted(engine.gossip(), &me, spec).is_none()
 }
 
-fn wanted(engine: &Engine) -> BTreeSet<JobSecret> {
+fn wanted(engine: &Engine) -> SortedSet<JobSecret> {
     let jobs = engine.jobs().filter(|job| keeps(engine, job));
     let wanted = jobs.flat_map(|job| {
         let secrets = job.spec.secrets.iter();
@@ -71,7 +71,7 @@ impl Secrets {
     /// Obtains the values for which this node is a standby, and deletes the removed ones. Never returns.
     pub(crate) async fn stand_by(&self) {
         // The time of the next attempt for each value, or `None` if it is stored.
-        let mut attempts: BTreeMap<JobSecret, Option<Instant>> = BTreeMap::new();
+        let mut attempts: SortedMap<JobSecret, Option<Instant>> = SortedMap::new();
         let (mut removals_due, mut pace) = (Instant::now(), self.0.node.handle.pace());
         loop {
             pace.next(
@@ -130,14 +130,14 @@ impl Secrets {
     }
 
     /// Stops releasing the versions that a holder reports as removed, and deletes them unless a task here uses them.
-    async fn withdraw_removed(&self, wanted: &BTreeSet<JobSecret>) -> Result<(), ApiError> {
-        let ids = BTreeSet::from_iter(wanted.iter().map(|(_, id)| id));
+    async fn withdraw_removed(&self, wanted: &SortedSet<JobSecret>) -> Result<(), ApiError> {
+        let ids = SortedSet::from_iter(wanted.iter().map(|(_, id)| id));
         self.0.withdrawn.lock().retain(|id| ids.contains(id));
         if ids.is_empty() {
             return Ok(());
         }
         let admins = self.admins().await?;
-        let mut by_holders: BTreeMap<BTreeSet<NodeId>, Vec<SecretId>> = BTreeMap::new();
+        let mut by_holders: SortedMap<SortedSet<NodeId>, Vec<SecretId>> = SortedMap::new();
         for id in ids {
             let nodes = holders(id, &admins).into_iter().collect();
             by_holders.entry(nodes).or_default().push(id.clone());
@@ -155,7 +155,7 @@ impl Secrets {
                     .extend(answers.into_iter().flat_map(|(_, it)| it));
             }
         }
-        let hosted = |engine: &Engine| BTreeSet::from_iter(engine.hosted().map(|it| it.job));
+        let hosted = |engine: &Engine| SortedSet::from_iter(engine.hosted().map(|it| it.job));
         let (hosted, mut unused) = (self.0.node.handle.read(hosted).await?, wanted.clone());
         unused.retain(|(job, id)| !hosted.contains(job) && self.0.withdrawn.lock().contains(id));
         self.blocking(move |shared| {
@@ -168,7 +168,7 @@ impl Secrets {
     }
 
     /// The values that this node can release as a standby.
-    pub(crate) async fn own_standby_copies(&self) -> Result<BTreeSet<JobSecret>, ApiError> {
+    pub(crate) async fn own_standby_copies(&self) -> Result<SortedSet<JobSecret>, ApiError> {
         let mut stored = self.0.node.handle.read(wanted).await?;
         self.blocking(move |shared| {
             stored.retain(|(_, id)| !shared.withdrawn.lock().contains(id));
@@ -179,7 +179,7 @@ impl Secrets {
     }
 
     /// The values that each responding worker can release as a standby, with their jobs.
-    pub async fn standbys(&self) -> Result<Vec<(NodeId, BTreeSet<(JobId, SecretId)>)>, ApiError> {
+    pub async fn standbys(&self) -> Result<Vec<(NodeId, SortedSet<(JobId, SecretId)>)>, ApiError> {
         Ok(self.ask_each(self.workers().await?, &call::Standby).await.0)
     }
 }

@@ -1,9 +1,8 @@
 //! The entries of all reachable admins.
 
-use std::collections::BTreeMap;
-
 use starling_api::{ApiError, codes};
 use starling_peer::secrets::{Entry, SecretId};
+use starling_sorted::SortedMap;
 use starling_types::ids::NodeId;
 
 use crate::order::History;
@@ -16,12 +15,12 @@ pub(crate) struct Survey {
     pub(crate) admins: Vec<NodeId>,
     /// Those of them that did not respond.
     pub(crate) silent: Vec<NodeId>,
-    pub(crate) entries: BTreeMap<SecretId, Entry>,
-    holders: BTreeMap<SecretId, Vec<NodeId>>,
+    pub(crate) entries: SortedMap<SecretId, Entry>,
+    holders: SortedMap<SecretId, Vec<NodeId>>,
 }
 
 /// Merges an entry into a node's knowledge.
-pub(crate) fn learn(known: &mut BTreeMap<SecretId, Entry>, entry: &Entry) {
+pub(crate) fn learn(known: &mut SortedMap<SecretId, Entry>, entry: &Entry) {
     let own = known.entry(entry.id.clone());
     own.or_insert_with(|| entry.clone()).merge(entry);
 }

@@ -6,7 +6,6 @@
 //!     NUMBER                            of a container: mounted as a file, or read as a variable at its creation
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
@@ -16,6 +15,7 @@ use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
 use rustix::process::geteuid;
 use starling_exec::{Launch, PASSABLE, secret_variable, share_with_group, user_ids};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::secrets::CONTAINER_SECRETS_DIR;
 use starling_spec::{SecretRef, Volume};
 
@@ -78,12 +78,12 @@ pub(crate) struct Tmpfs {
     candidates: Vec<PathBuf>,
     /// The start of the names of this data directory's directories.
     prefix: String,
-    dirs: Mutex<BTreeMap<Key, PathBuf>>,
+    dirs: Mutex<SortedMap<Key, PathBuf>>,
 }
 
 impl Tmpfs {
     /// Adopts the directories of the allocations in `held`, and deletes this node's others.
-    pub(crate) fn open(candidates: Vec<PathBuf>, data_dir: &Path, held: &BTreeSet<Key>) -> Self {
+    pub(crate) fn open(candidates: Vec<PathBuf>, data_dir: &Path, held: &SortedSet<Key>) -> Self {
         let node = blake3::hash(data_dir.as_os_str().as_encoded_bytes());
         let prefix = format!("starling-{}+", &node.to_hex()[..12]);
         let key_of = |name: &str| -> Option<Key> {
@@ -91,7 +91,7 @@ impl Tmpfs {
             let (task, epoch) = key.rsplit_once('-')?;
             Some((task.parse().ok()?, epoch.parse().ok()?))
         };
-        let mut dirs = BTreeMap::new();
+        let mut dirs = SortedMap::new();
         for entry in candidates.iter().flat_map(fs::read_dir).flatten().flatten() {
             let is_own = |meta: fs::Metadata| meta.is_dir() && meta.uid() == geteuid().as_raw();
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn a_directory_that_is_not_in_memory_is_refused() {
-        let tmpfs = Tmpfs::open(vec!["/proc".into()], Path::new("/a"), &BTreeSet::new());
+        let tmpfs = Tmpfs::open(vec!["/proc".into()], Path::new("/a"), &SortedSet::new());
         let error = tmpfs.create(key(0)).unwrap_err().to_string();
         assert!(
             error.contains("no tmpfs") && error.contains("/proc"),

@@ -1,11 +1,11 @@
 //! The addresses that this node uses in a container network: those at the upper end, which container runtimes assign
 //! last.
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use sha2::{Digest as _, Sha256};
 use starling_exec::SharedNetwork;
+use starling_sorted::SortedSet;
 
 /// Maximum number of service addresses in a network. A small network gives up at most a quarter of its addresses.
 const MAX_NAMES: u32 = 250;
@@ -46,7 +46,7 @@ impl Range {
     }
 
     /// The address for a name. It is derived from the name's hash, with linear probing if it is taken.
-    pub(crate) fn choose(self, name: &str, taken: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
+    pub(crate) fn choose(self, name: &str, taken: &SortedSet<Ipv4Addr>) -> Option<Ipv4Addr> {
         let first = number_of(name) % self.names;
         let turns = (0..self.names).map(|turn| (first + turn) % self.names);
         let mut free = turns.map(|at| Ipv4Addr::from(self.last - 1 - at));
@@ -82,9 +82,9 @@ pub(crate) mod tests {
     fn a_name_has_its_address_at_the_upper_end_of_the_network() {
         let range = Range::of(&network("172.18.0.1", 16)).unwrap();
         assert_eq!(range.resolver(), Ipv4Addr::new(172, 18, 255, 254));
-        let db = range.choose("db", &BTreeSet::new()).unwrap();
+        let db = range.choose("db", &SortedSet::new()).unwrap();
         assert_eq!(db.octets()[..3], [172, 18, 255]);
-        assert_eq!(range.choose("db", &BTreeSet::new()), Some(db));
+        assert_eq!(range.choose("db", &SortedSet::new()), Some(db));
         let other = range.choose("db", &[db].into()).unwrap();
         assert!(other != db && other != range.resolver());
     }
@@ -93,7 +93,7 @@ pub(crate) mod tests {
     fn a_small_network_keeps_most_addresses_for_containers() {
         let range = Range::of(&network("10.0.0.1", 28)).unwrap();
         assert_eq!(range.resolver(), Ipv4Addr::new(10, 0, 0, 14));
-        let mut taken = BTreeSet::new();
+        let mut taken = SortedSet::new();
         while let Some(address) = range.choose("db", &taken) {
             taken.insert(address);
         }

@@ -3,12 +3,12 @@
 //! Clients such as nginx resolve a name once. An assignment is therefore saved, and lasts until the network is removed or
 //! runs out of addresses.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 pub(crate) use starling_proxy::Ports;
+use starling_sorted::{SortedMap, SortedSet};
 use tokio::time::Instant;
 
 use crate::addresses::Range;
@@ -49,7 +49,7 @@ impl Assignment {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Assignments {
     network: String,
-    addresses: BTreeMap<Ipv4Addr, Assignment>,
+    addresses: SortedMap<Ipv4Addr, Assignment>,
 }
 
 impl Assignments {
@@ -120,7 +120,7 @@ impl Assignments {
                 continue;
             };
             assignment.absent_since = None;
-            let mut ports = &assignment.ports | &current;
+            let mut ports: SortedSet<_> = assignment.ports.union(&current).copied().collect();
             if ports.len() > MAX_PORTS {
                 ports = current.into_iter().take(MAX_PORTS).collect();
             }

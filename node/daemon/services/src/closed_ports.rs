@@ -1,9 +1,9 @@
 //! Finds the ready tasks on this node that do not accept connections at a published port.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use starling_sorted::SortedMap;
 use starling_wire::JobId;
 use tokio::time::timeout;
 
@@ -17,7 +17,7 @@ const MAX_PROBES: usize = 256;
 impl Directory {
     /// Describes each closed port. A port whose last connection succeeded is not tried again.
     pub async fn closed_ports(&self) -> Vec<(JobId, String)> {
-        let (local, mut ports) = (self.local(), BTreeMap::new());
+        let (local, mut ports) = (self.local(), SortedMap::new());
         let mut subscription = local.listen();
         let _ = timeout(PROBE_TIMEOUT, subscription.wait_for(Option::is_some)).await;
         let Some(ready) = local.ready() else {

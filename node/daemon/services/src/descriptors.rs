@@ -1,7 +1,6 @@
 //! The network namespaces and listeners of this node. The proxy holds a copy of each, and returns it to the next daemon.
 //! In the meantime it serves the listeners, or the kernel queues whatever arrives at them.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -12,6 +11,7 @@ use parking_lot::Mutex;
 use rustix::net::sockopt::socket_acceptconn;
 use rustix::net::{Shutdown, shutdown};
 use starling_proxy::protocol::{Label, Role};
+use starling_sorted::SortedMap;
 use starling_wire::Transport;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
@@ -22,7 +22,7 @@ pub struct Descriptors(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    open: Mutex<BTreeMap<Label, Weak<Descriptor>>>,
+    open: Mutex<SortedMap<Label, Weak<Descriptor>>>,
     /// Keeps inherited descriptors open until their users have claimed them.
     inherited: Mutex<Vec<(Label, Registered)>>,
     signals: Arc<Signals>,
@@ -103,7 +103,7 @@ impl Descriptors {
             .store(is_in_charge, Ordering::Relaxed);
     }
 
-    pub(crate) fn all(&self) -> BTreeMap<Label, Registered> {
+    pub(crate) fn all(&self) -> SortedMap<Label, Registered> {
         let open = self.0.open.lock();
         open.iter()
             .filter_map(|(label, it)| Some((*label, it.upgrade()?)))

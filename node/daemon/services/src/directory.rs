@@ -1,6 +1,5 @@
 //! The service directory: this node's view of the ready tasks of all services.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -10,6 +9,7 @@ use starling_exec::TaskNetwork;
 use starling_local::handle::Handle;
 use starling_peer::Peers;
 use starling_proxy::{ConnectionLimit, Impairment, LocatedEndpoint, Ports, View};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobId, NodeId};
 use tokio::sync::{OnceCell, watch};
 use tokio::time::{Instant, timeout};
@@ -54,7 +54,7 @@ struct Shared {
     /// Whether the other members' endpoints are needed.
     follows: watch::Sender<bool>,
     /// The members whose first report is awaited. `None` until the member list has been read.
-    awaited: watch::Sender<Option<BTreeSet<NodeId>>>,
+    awaited: watch::Sender<Option<SortedSet<NodeId>>>,
     settled: OnceCell<()>,
     faults: OnceLock<Arc<dyn Faults>>,
 }
@@ -138,7 +138,7 @@ impl Directory {
             let _ = local.wait_for(Option::is_some).await;
             let mut awaited = self.shared.awaited.subscribe();
             let _ = awaited
-                .wait_for(|it| it.as_ref().is_some_and(BTreeSet::is_empty))
+                .wait_for(|it| it.as_ref().is_some_and(SortedSet::is_empty))
                 .await;
         };
         let settled = async { drop(timeout(SETTLE_TIMEOUT, settled).await) };
@@ -207,7 +207,7 @@ impl Directory {
     }
 
     /// The requests for each job that this node has forwarded since the last call.
-    pub async fn take_requests(&self) -> BTreeMap<JobId, starling_placement::sizing::Latencies> {
+    pub async fn take_requests(&self) -> SortedMap<JobId, starling_placement::sizing::Latencies> {
         self.proxy().measure().await;
         std::mem::take(&mut self.proxy().ledger().unrecorded)
     }
@@ -296,7 +296,7 @@ impl Directory {
     }
 
     /// Sets the live members, of which `new` have no subscription yet, and discards the endpoints of all others.
-    pub(crate) fn set_members(&self, there: &BTreeSet<NodeId>, new: impl Iterator<Item = NodeId>) {
+    pub(crate) fn set_members(&self, there: &SortedSet<NodeId>, new: impl Iterator<Item = NodeId>) {
         self.shared.awaited.send_modify(|awaited| {
             let awaited = awaited.get_or_insert_default();
             awaited.extend(new);

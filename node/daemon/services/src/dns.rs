@@ -122,7 +122,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, names: Arc<impl Names>, permit: Arc<S
             Arc::clone(&names),
             Arc::clone(&socket),
         );
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             let _permit = permit;
             let answer = respond(&packet, &*names, from.ip(), Transport::Udp).await;
             if let Some(answer) = answer {
@@ -143,7 +143,7 @@ async fn serve_tcp(listener: TcpListener, names: Arc<impl Names>, permit: Arc<Se
             continue;
         };
         let names = Arc::clone(&names);
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             let _permit = permit;
             while let Ok(Ok(packet)) = timeout(IO_TIMEOUT, read(&mut stream)).await {
                 let answer = respond(&packet, &*names, from.ip(), Transport::Tcp).await;

@@ -1,6 +1,6 @@
 //! The service tasks on this node: which are ready, and how to connect to them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use starling_exec::{IsolatedTasks, TaskNetwork, shared_networks};
 use starling_peer::caller::Caller;
 use starling_proxy::open_datagrams;
 use starling_proxy::protocol::TaskAddress;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::runtime::{Alias, POD_NETWORK};
 use starling_wire::{JobId, JobSpec, Transport};
 use tokio::net::{TcpStream, UdpSocket};
@@ -42,12 +43,12 @@ type PortId = (Transport, u16);
 pub(crate) struct Ready {
     pub(crate) report: Arc<EndpointSet>,
     /// How to reach each port of each task.
-    routes: BTreeMap<Key, BTreeMap<PortId, Port>>,
+    routes: SortedMap<Key, SortedMap<PortId, Port>>,
     services: ProjectServices,
 }
 
 /// The names of the Kubernetes Services that each project with a task on this node has declared, also if they are stopped.
-type ProjectServices = BTreeMap<String, BTreeSet<String>>;
+type ProjectServices = SortedMap<String, BTreeSet<String>>;
 
 /// The ports at which a container was found to listen.
 struct Scan {
@@ -56,7 +57,7 @@ struct Scan {
     /// `None` unless the task is a running container.
     due: Option<Instant>,
     was_ready: bool,
-    found: BTreeSet<PortId>,
+    found: SortedSet<PortId>,
 }
 
 impl Scan {
@@ -65,11 +66,11 @@ impl Scan {
             since: now,
             due: None,
             was_ready,
-            found: BTreeSet::new(),
+            found: SortedSet::new(),
         }
     }
 
-    fn record(&mut self, now: Instant, found: BTreeSet<PortId>) {
+    fn record(&mut self, now: Instant, found: SortedSet<PortId>) {
         let (shortest, longest) = SCAN_INTERVAL;
         let longest = if found.is_empty() {
             2 * shortest
@@ -90,9 +91,9 @@ pub(crate) struct LocalEndpoints {
     asked: Arc<Notify>,
     network: TaskNetwork,
     /// The cached address of each port.
-    addresses: Arc<Mutex<BTreeMap<(Key, PortId), SocketAddr>>>,
+    addresses: Arc<Mutex<SortedMap<(Key, PortId), SocketAddr>>>,
     /// The addresses of containers in all their networks, fetched on demand.
-    own_addresses: Arc<Mutex<BTreeMap<Key, Vec<IpAddr>>>>,
+    own_addresses: Arc<Mutex<SortedMap<Key, Vec<IpAddr>>>>,
 }
 
 impl LocalEndpoints {
@@ -125,7 +126,7 @@ impl LocalEndpoints {
     /// Follows the ready tasks while there are subscribers. Never returns.
     pub(crate) async fn watch(self, directory: Directory) {
         let (engine, mut seen) = (directory.engine(), SeenPorts::default());
-        let (mut ports, mut changes) = (BTreeMap::new(), engine.job_changes());
+        let (mut ports, mut changes) = (SortedMap::new(), engine.job_changes());
         let mut rosters = engine.roster();
         loop {
             if self.ready.receiver_count() == 0 {
@@ -148,7 +149,7 @@ impl LocalEndpoints {
                     .sleepers
                     .iter()
                     .filter(|it| !it.endpoint.networks.is_empty());
-                let jobs: BTreeSet<JobId> = containers.map(Sleeper::job).collect();
+                let jobs: SortedSet<JobId> = containers.map(Sleeper::job).collect();
                 let mut tasks = Vec::new();
                 if !jobs.is_empty() {
                     directory.follow();
@@ -191,11 +192,11 @@ impl LocalEndpoints {
         &self,
         running: Vec<Running>,
         owned: EndpointSet,
-        ports: &mut BTreeMap<Key, Scan>,
+        ports: &mut SortedMap<Key, Scan>,
     ) -> Ready {
         let now = Instant::now();
-        let (mut endpoints, mut unready, mut routes) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let there: BTreeSet<Key> = running.iter().map(|task| task.endpoint.key()).collect();
+        let (mut endpoints, mut unready, mut routes) = (Vec::new(), Vec::new(), SortedMap::new());
+        let there: SortedSet<Key> = running.iter().map(|task| task.endpoint.key()).collect();
         ports.retain(|key, _| there.contains(key));
         for Running {
             mut endpoint,
@@ -256,7 +257,7 @@ impl LocalEndpoints {
     }
 
     /// The ports of a container that others can reach.
-    async fn ports_of(&self, key: Key) -> BTreeSet<PortId> {
+    async fn ports_of(&self, key: Key) -> SortedSet<PortId> {
         let tcp = self.network.containers.ports_of(key).await.into_iter();
         let udp = self.network.containers.udp_ports_of(key).await.into_iter();
         let tcp = tcp.map(|port| (Transport::Tcp, port));
@@ -270,7 +271,7 @@ impl LocalEndpoints {
         own.retain(|key, _| ready.routes.contains_key(key));
     }
 
-    fn own_addresses(&self) -> MutexGuard<'_, BTreeMap<Key, Vec<IpAddr>>> {
+    fn own_addresses(&self) -> MutexGuard<'_, SortedMap<Key, Vec<IpAddr>>> {
         self.own_addresses.lock()
     }
 
@@ -353,7 +354,7 @@ impl LocalEndpoints {
         opened.map_err(|error| format!("{at}: {error}"))
     }
 
-    fn addresses(&self) -> MutexGuard<'_, BTreeMap<(Key, PortId), SocketAddr>> {
+    fn addresses(&self) -> MutexGuard<'_, SortedMap<(Key, PortId), SocketAddr>> {
         self.addresses.lock()
     }
 
@@ -404,7 +405,7 @@ impl LocalEndpoints {
 struct Running {
     /// Its ports are not yet filled in.
     endpoint: Endpoint,
-    port_routes: BTreeMap<PortId, Port>,
+    port_routes: SortedMap<PortId, Port>,
     /// The ports that expect the PROXY protocol. `Some` only if the task has its own network, where it may listen on
     /// more ports.
     proxied_ports: Option<Vec<u16>>,
@@ -420,7 +421,7 @@ pub(crate) fn is_named(spec: &JobSpec) -> bool {
 
 /// The named tasks on this node.
 fn read_tasks(engine: &Engine) -> Vec<Running> {
-    let specs: BTreeMap<JobId, &JobSpec> = engine
+    let specs: SortedMap<JobId, &JobSpec> = engine
         .hosted()
         .filter_map(|hosted| Some((hosted.job, hosted.spec?)))
         .filter(|(_, spec)| is_named(spec))
@@ -462,7 +463,7 @@ fn read_services(engine: &Engine) -> ProjectServices {
         .hosted()
         .filter_map(|hosted| hosted.spec)
         .filter(is_pod);
-    let (projects, table): (BTreeSet<&str>, _) = (
+    let (projects, table): (SortedSet<&str>, _) = (
         pods.map(|spec| &*spec.project).collect(),
         engine.declarations(),
     );

@@ -2,7 +2,6 @@
 //! and systemd-resolved, if it runs, sends queries for `.internal` there. Other servers may have names in that zone
 //! too, so queries that match no service are forwarded.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::Stdio;
 use std::time::Duration;
@@ -10,6 +9,7 @@ use std::time::Duration;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use starling_exec::SharedNetwork;
+use starling_sorted::SortedSet;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -137,8 +137,8 @@ impl Names for MachineNames {
 /// The response code for a name that is not a service. NXDOMAIN would also deny all names below it (RFC 8020).
 fn code_without_service(
     name: &str,
-    services: &BTreeSet<(String, String)>,
-    restricted: &BTreeSet<&str>,
+    services: &SortedSet<(String, String)>,
+    restricted: &SortedSet<&str>,
 ) -> ResponseCode {
     let suffix = format!(".{name}");
     let is_below = |(project, service): &(String, String)| {
@@ -160,8 +160,8 @@ fn code_without_service(
 /// prefixed with a task index. The `restricted` projects have only the first form.
 fn resolve_name(
     name: &str,
-    services: &BTreeSet<(String, String)>,
-    restricted: &BTreeSet<&str>,
+    services: &SortedSet<(String, String)>,
+    restricted: &SortedSet<&str>,
 ) -> Option<ServiceQuery> {
     let find = |text: &str| {
         let is_whole = |(project, name): &&(String, String)| match &project[..] {
@@ -196,12 +196,12 @@ mod tests {
         let services = [("Shop".to_owned(), "db".to_owned())].into();
         for name in ["shop", "_tcp.db", "_udp.db.shop"] {
             assert_eq!(
-                code_without_service(name, &services, &BTreeSet::new()),
+                code_without_service(name, &services, &SortedSet::new()),
                 ResponseCode::NoError
             );
         }
         for name in ["nas", "hop", "web.shop", "_tcp.web"] {
-            let code = code_without_service(name, &services, &BTreeSet::new());
+            let code = code_without_service(name, &services, &SortedSet::new());
             assert_eq!(code, ResponseCode::NXDomain);
         }
     }
@@ -212,7 +212,7 @@ mod tests {
         let services = [("", "dns"), ("shop", "db"), ("zoo", "db"), ("zoo", "Web")];
         let services = services.map(service).into();
         let resolve_name =
-            |name| resolve_name(name, &services, &BTreeSet::new()).map(|query| query.to_string());
+            |name| resolve_name(name, &services, &SortedSet::new()).map(|query| query.to_string());
         for (name, expected) in [
             ("dns", Some("dns")),
             ("db.shop", Some("shop/db")),

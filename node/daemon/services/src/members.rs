@@ -1,7 +1,6 @@
 //! Subscriptions to the endpoints of other members. Each is a long-lived call. A member's endpoints are discarded when
 //! the call ends or the member is marked dead.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use starling_api::ApiError;
 use starling_engine::Engine;
 use starling_gossip::MemberState;
 use starling_peer::PeerRequest;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::NodeId;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -36,7 +36,7 @@ pub(crate) async fn follow(directory: Directory, mut enabled: watch::Receiver<bo
 }
 
 async fn follow_members(directory: &Directory) {
-    let mut subscriptions: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
+    let mut subscriptions: SortedMap<NodeId, AbortOnDropHandle<()>> = SortedMap::new();
     let mut changes = directory.engine().member_changes();
     loop {
         if let Ok(there) = directory.engine().read(others).await {
@@ -56,7 +56,10 @@ async fn follow_members(directory: &Directory) {
             );
             for node in there {
                 subscriptions.entry(node).or_insert_with(|| {
-                    AbortOnDropHandle::new(tokio::spawn(subscribe(directory.clone(), node)))
+                    AbortOnDropHandle::new(starling_spawn::spawn(subscribe(
+                        directory.clone(),
+                        node,
+                    )))
                 });
             }
         }
@@ -78,7 +81,7 @@ async fn follow_roles(directory: &Directory) {
 }
 
 /// The other live members.
-fn others(engine: &Engine) -> BTreeSet<NodeId> {
+fn others(engine: &Engine) -> SortedSet<NodeId> {
     let me = engine.gossip().me();
     let members = engine.gossip().members();
     let others = members.filter(|member| {

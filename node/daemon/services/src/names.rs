@@ -1,10 +1,11 @@
 //! Resolution of service names for a container, from the known tasks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use hickory_proto::rr::RecordType;
 use starling_proxy::View;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::Transport;
 use starling_wire::runtime::{Alias, CLUSTER_DOMAIN, PORT_MARK, UNREADY_MARK};
 
@@ -156,7 +157,7 @@ impl Scope<'_> {
         let twins = self
             .tasks()
             .filter(|it| it.name == client.name && !is_named(&it.project));
-        let projects: BTreeSet<_> = twins.map(|it| &it.project).collect();
+        let projects: SortedSet<_> = twins.map(|it| &it.project).collect();
         self.tasks()
             .any(|it| projects.contains(&it.project) && query.matches(it))
     }
@@ -169,7 +170,7 @@ impl Scope<'_> {
             tasks = self.tasks().filter(|it| query.matches(it)).collect();
         }
         // During an update, both versions of a task have one address. The ready one describes it.
-        let tasks: BTreeMap<_, _> = tasks
+        let tasks: SortedMap<_, _> = tasks
             .into_iter()
             .rev()
             .map(|it| (only(query, it), it))
@@ -241,7 +242,7 @@ impl Scope<'_> {
         if !is_in_cluster(service) {
             return tasks(&ready, name);
         }
-        let ports: BTreeSet<u16> = ready
+        let ports: SortedSet<u16> = ready
             .iter()
             .flat_map(|it| it.endpoint.ports(transport))
             .copied()
@@ -302,7 +303,7 @@ fn with_client_ports(
 ) -> Vec<LocatedEndpoint> {
     for task in &mut tasks {
         let ports = query.ports(&task.endpoint);
-        let ports: BTreeSet<_> = ports
+        let ports: SortedSet<_> = ports
             .map(|(transport, port, _)| (transport, port))
             .collect();
         task.endpoint.set_ports(ports.into_iter());

@@ -49,7 +49,7 @@ pub(crate) async fn bridge_of(address: Ipv4Addr) -> Result<Option<u32>, String> 
 fn connect() -> io::Result<Handle> {
     let (connection, handle, _) = rtnetlink::new_connection()?;
     // The connection ends when the last handle is dropped.
-    tokio::spawn(connection);
+    starling_spawn::spawn(connection);
     Ok(handle)
 }
 

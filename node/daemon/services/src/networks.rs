@@ -2,8 +2,7 @@
 //! address and one address for each service of that network, wherever it runs. Only containers in the network can reach
 //! them, and the resolver address determines which network's names apply.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -15,6 +14,8 @@ use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use rand::seq::SliceRandom as _;
 use starling_exec::{Executors, Resolvers, SharedNetwork};
+use starling_sorted::map::Entry;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::runtime::Alias;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
@@ -46,9 +47,9 @@ pub(crate) struct Networks {
 
 #[derive(Default)]
 struct State {
-    served: BTreeMap<String, Served>,
+    served: SortedMap<String, Served>,
     /// For each resolver's network, the other networks that its containers are attached to.
-    beside: BTreeMap<String, BTreeSet<String>>,
+    beside: SortedMap<String, BTreeSet<String>>,
     /// Problems that were already logged.
     logged: BTreeSet<String>,
 }
@@ -60,7 +61,7 @@ struct Served {
     bridge: Option<u32>,
     segment: Arc<Segment>,
     /// The DNS server at each resolver address.
-    resolvers: BTreeMap<Ipv4Addr, AbortOnDropHandle<()>>,
+    resolvers: SortedMap<Ipv4Addr, AbortOnDropHandle<()>>,
 }
 
 impl fmt::Debug for Networks {
@@ -133,7 +134,7 @@ impl Networks {
             let mut state = self.state.lock().await;
             // Do not use the container runtime's list: addresses must remain while the runtime is unresponsive.
             let lists = executors.containers().network_lists();
-            let in_use: BTreeSet<&String> = lists.iter().flatten().collect();
+            let in_use: SortedSet<&String> = lists.iter().flatten().collect();
             state.beside.retain(|name, _| in_use.contains(name));
             let unused = state
                 .served
@@ -156,7 +157,7 @@ impl Networks {
     /// Like [`Networks::serve_all`], for a container that is about to start and may thereby create its bridges.
     async fn serve_starting(&self, networks: Vec<SharedNetwork>) -> Option<(String, Ipv4Addr)> {
         for network in networks.iter().filter(|network| network.has_lazy_bridge) {
-            tokio::spawn(self.clone().attach_to_new_bridge(network.clone()));
+            starling_spawn::spawn(self.clone().attach_to_new_bridge(network.clone()));
         }
         self.serve_all(networks).await
     }
@@ -240,12 +241,12 @@ impl Networks {
             network: network.clone(),
             bridge,
             segment: Arc::new(segment),
-            resolvers: BTreeMap::new(),
+            resolvers: SortedMap::new(),
         };
         self.start_resolver(&mut served, resolver, None)?;
         if targets.is_empty() {
             let segment = Arc::clone(&served.segment);
-            tokio::spawn(self.clone().assign_known(segment, network.name.clone()));
+            starling_spawn::spawn(self.clone().assign_known(segment, network.name.clone()));
         }
         for (address, target) in targets {
             if let Target::Resolver(servers) = target {
@@ -288,7 +289,7 @@ impl Networks {
                 upstream,
             };
             let serve = dns::serve(served.segment.dns_sockets(address)?, names);
-            entry.insert(AbortOnDropHandle::new(tokio::spawn(serve)));
+            entry.insert(AbortOnDropHandle::new(starling_spawn::spawn(serve)));
         }
         Ok(())
     }

@@ -4,7 +4,6 @@
 //! If another daemon on the machine has that address, this node uses one of its own. A file records the choice, because
 //! running processes keep their address when the daemon restarts.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use starling_engine::Engine;
 use starling_exec::IsolatedTasks;
 use starling_proxy::protocol::Label;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobSpec, NodeId, Transport};
 
 use crate::addresses::number_of;
@@ -103,9 +103,9 @@ type Open = (SocketAddrV4, Registered);
 #[derive(Clone)]
 pub struct ForProcesses {
     proxies: Proxies,
-    open: Arc<Mutex<BTreeMap<Named, Open>>>,
+    open: Arc<Mutex<SortedMap<Named, Open>>>,
     /// The proxies that running tasks need, and that could not be started at the last check.
-    blocked: Arc<Mutex<BTreeSet<Named>>>,
+    blocked: Arc<Mutex<SortedSet<Named>>>,
 }
 
 impl ForProcesses {
@@ -151,7 +151,7 @@ impl ForProcesses {
         (!self.blocked().is_empty()).then_some(PORT)
     }
 
-    fn blocked(&self) -> MutexGuard<'_, BTreeSet<Named>> {
+    fn blocked(&self) -> MutexGuard<'_, SortedSet<Named>> {
         self.blocked.lock()
     }
 
@@ -199,12 +199,12 @@ impl ForProcesses {
     /// Starts the proxies for tasks from an earlier daemon, and stops those that no local job names any more.
     pub(crate) async fn keep(self) {
         let isolated = Arc::clone(self.proxies.directory().local().isolated());
-        let (mut idle, mut pace) = (BTreeSet::new(), self.proxies.directory().engine().pace());
+        let (mut idle, mut pace) = (SortedSet::new(), self.proxies.directory().engine().pace());
         loop {
             let isolated = Arc::clone(&isolated);
             let read = move |engine: &Engine| in_use(engine, &isolated);
             if let Ok(named) = self.proxies.directory().engine().read(read).await {
-                let mut failing = BTreeSet::new();
+                let mut failing = SortedSet::new();
                 for (service, is_running) in &named {
                     if let Err(error) = self.start(service)
                         && *is_running
@@ -230,8 +230,8 @@ impl ForProcesses {
 }
 
 /// The services that the processes on this node name, each with whether one of those processes runs.
-fn in_use(engine: &Engine, isolated: &IsolatedTasks) -> BTreeMap<Named, bool> {
-    let mut named = BTreeMap::new();
+fn in_use(engine: &Engine, isolated: &IsolatedTasks) -> SortedMap<Named, bool> {
+    let mut named = SortedMap::new();
     for hosted in engine.hosted() {
         let Some(job) = hosted.spec.filter(|job| !job.services.is_empty()) else {
             continue;
@@ -244,7 +244,7 @@ fn in_use(engine: &Engine, isolated: &IsolatedTasks) -> BTreeMap<Named, bool> {
         let tasks = engine.held();
         let tasks = tasks.filter(|it| it.task.job == hosted.job && it.runs);
         let users = tasks.map(|it| user.and_then(|_| isolated.project_user((it.task, it.epoch))));
-        for user in users.collect::<BTreeSet<_>>() {
+        for user in users.collect::<SortedSet<_>>() {
             named.extend(Named::all(job, user).map(|service| (service, true)));
         }
     }

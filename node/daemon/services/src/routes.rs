@@ -3,12 +3,12 @@
 //! The owners and the hosts of a job report its routes. They may contain credentials, so a worker without the ingress grant
 //! gets only [`Endpoint::publish`], where a name that it cannot serve correctly has [`CLOSED_PORT`].
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_engine::{Engine, JobState};
 use starling_exec::shared_networks;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::route::Route;
 use starling_wire::{JobId, JobSpec, NodeId, Publish};
 use tokio::time::{Instant, timeout};
@@ -35,7 +35,7 @@ fn routes_of(job: JobId, spec: &JobSpec) -> JobRoutes {
         job,
         routes,
         project: spec.project.clone(),
-        networks: networks.flat_map(BTreeMap::into_keys).collect(),
+        networks: networks.flat_map(SortedMap::into_keys).collect(),
     }
 }
 
@@ -43,9 +43,9 @@ fn routes_of(job: JobId, spec: &JobSpec) -> JobRoutes {
 pub(crate) fn read(engine: &Engine) -> Vec<JobRoutes> {
     let owned = engine.jobs().filter(|job| job.state == JobState::Active);
     let owned = owned.filter(|job| job.spec.schedule.is_none() && job.spec.is_published());
-    let mut specs: BTreeMap<JobId, &JobSpec> = owned.map(|job| (job.id, &*job.spec)).collect();
+    let mut specs: SortedMap<JobId, &JobSpec> = owned.map(|job| (job.id, &*job.spec)).collect();
     let open = engine.held().filter(|held| held.ended.is_none());
-    let running: BTreeSet<JobId> = open.map(|held| held.task.job).collect();
+    let running: SortedSet<JobId> = open.map(|held| held.task.job).collect();
     let hosted = engine.hosted().filter(|it| running.contains(&it.job));
     let hosted = hosted.filter_map(|it| Some((it.job, it.spec?)));
     specs.extend(hosted.filter(|(_, spec)| spec.is_published()));
@@ -78,13 +78,13 @@ pub(crate) fn endpoint_names(spec: &JobSpec) -> Vec<Publish> {
 /// A job's routes, and the nodes that last reported them.
 struct Entry {
     routes: Arc<JobRoutes>,
-    reporters: BTreeSet<NodeId>,
+    reporters: SortedSet<NodeId>,
     /// When the last of those nodes became unreachable.
     lost_at: Option<Instant>,
 }
 
 #[derive(Default)]
-struct Entries(BTreeMap<JobId, Entry>);
+struct Entries(SortedMap<JobId, Entry>);
 
 impl Entries {
     /// Replaces the entries with those of the current reports, and keeps the jobs whose reporters are all unreachable.
@@ -106,7 +106,7 @@ impl Entries {
                 });
             }
         }
-        let reachable: BTreeSet<NodeId> = reports.iter().map(|(node, _)| *node).collect();
+        let reachable: SortedSet<NodeId> = reports.iter().map(|(node, _)| *node).collect();
         let lost = previous.into_iter();
         let lost = lost.filter(|(_, entry)| entry.reporters.is_disjoint(&reachable));
         for (job, mut entry) in lost.take(MAX_UNREACHABLE) {
@@ -119,7 +119,7 @@ impl Entries {
     fn add(&mut self, node: NodeId, job: JobId, routes: impl FnOnce() -> JobRoutes) {
         let entry = self.0.entry(job).or_insert_with(|| Entry {
             routes: Arc::new(routes()),
-            reporters: BTreeSet::new(),
+            reporters: SortedSet::new(),
             lost_at: None,
         });
         entry.reporters.insert(node);

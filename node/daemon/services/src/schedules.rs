@@ -1,12 +1,11 @@
 //! Services start, move and stop during crashes and partitions. Each directory lists the tasks that its node can reach.
 
-use std::collections::BTreeSet;
-
 use starling_engine::{Command, Target};
 use starling_net::CallReply;
 use starling_peer::PeerRequest;
 use starling_peer::reply::respond_with_stream;
 use starling_schedules::{Access, Cluster, Node, Protocol, service};
+use starling_sorted::SortedSet;
 use starling_wire::{Epoch, JobSpec, NodeId, TaskId};
 
 use crate::{Directory, Endpoints};
@@ -24,7 +23,7 @@ impl Protocol for Directory {
 
 fn start(node: Node) -> Directory {
     let (directory, watch) = Directory::new(node.peers, node.handle, node.tasks);
-    tokio::spawn(watch);
+    starling_spawn::spawn(watch);
     directory.follow();
     directory
 }
@@ -55,7 +54,7 @@ fn is_being_stopped(cluster: &Cluster<Directory>, (host, key): &(NodeId, (TaskId
 fn difference(cluster: &Cluster<Directory>, optional: impl Fn(NodeId) -> bool) -> Option<String> {
     cluster.daemons().find_map(|(node, directory)| {
         let listed = directory.endpoints(|_| true).into_iter();
-        let listed: BTreeSet<_> = listed.map(|it| (it.node, it.endpoint.key())).collect();
+        let listed: SortedSet<_> = listed.map(|it| (it.node, it.endpoint.key())).collect();
         let machines = cluster
             .world
             .machines
@@ -65,7 +64,7 @@ fn difference(cluster: &Cluster<Directory>, optional: impl Fn(NodeId) -> bool) -
             let tasks = machine.tasks.iter().filter(|(_, it)| it.ended.is_none());
             tasks.map(|(task, it)| (machine.node, (*task, it.epoch)))
         });
-        let running: BTreeSet<_> = running
+        let running: SortedSet<_> = running
             .filter(|it| listed.contains(it) || !(optional(it.0) || is_being_stopped(cluster, it)))
             .collect();
         (listed != running).then(|| format!("{node:?} lists {listed:?}, but {running:?} run"))

@@ -1,8 +1,7 @@
 //! The ports of containers with `sleep_after`. They need not be declared, so owners remember them for the time in which
 //! no task listens.
 
-use std::collections::BTreeMap;
-
+use starling_sorted::SortedMap;
 use starling_wire::JobId;
 
 use crate::LocatedEndpoint;
@@ -11,7 +10,7 @@ use crate::endpoint::Sleeper;
 
 /// The ports at which the tasks of this node's sleeping services have listened.
 #[derive(Default)]
-pub(crate) struct SeenPorts(BTreeMap<JobId, Ports>);
+pub(crate) struct SeenPorts(SortedMap<JobId, Ports>);
 
 impl SeenPorts {
     /// Records the ports of `ready` tasks, and adds all recorded ones to `sleepers`. Other jobs are forgotten.

@@ -1,7 +1,6 @@
 //! This node's part of a network: a namespace with the address of a resolver, and a stable address for each service that a
 //! client has looked up.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
@@ -10,9 +9,10 @@ use std::time::Duration;
 
 use starling_exec::SharedNetwork;
 use starling_replace::{Durability, replace};
+use starling_sorted::SortedMap;
+use starling_spawn::spawn_blocking;
 use starling_wire::Transport;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -53,9 +53,9 @@ struct Shared {
 struct State {
     assignments: Assignments,
     /// The proxy at each port of each address; `None` where binding failed, which is logged once.
-    proxies: BTreeMap<PortKey, Option<Registered>>,
+    proxies: SortedMap<PortKey, Option<Registered>>,
     /// The state of those that belong to Kubernetes Services.
-    gates: BTreeMap<PortKey, Gate>,
+    gates: SortedMap<PortKey, Gate>,
 }
 
 impl Segment {
@@ -93,13 +93,13 @@ impl Segment {
             file,
             state: Mutex::new(State {
                 assignments,
-                proxies: BTreeMap::new(),
+                proxies: SortedMap::new(),
                 gates,
             }),
         });
         shared.refresh(&mut *shared.state.lock().await, false).await;
         let follower = Arc::clone(&shared);
-        let following_ports = tokio::spawn(async move {
+        let following_ports = starling_spawn::spawn(async move {
             let mut interval = GATE_INTERVAL;
             while timeout(interval, changes.next()).await != Ok(None) {
                 let mut state = follower.state.lock().await;

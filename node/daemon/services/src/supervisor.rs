@@ -5,7 +5,6 @@ mod cluster;
 mod launch;
 mod session;
 
-use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -16,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use starling_api::HealthLevel;
 use starling_net::Net;
 use starling_proxy::protocol::{Cluster, Credential, Order, Program, REJOIN_TIME, Routes};
+use starling_sorted::{Order as _, SortedMap};
 use starling_units::Backoff;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -65,7 +65,7 @@ struct Shared {
     is_needed: watch::Sender<bool>,
     /// The number of the last request for usage, and of the last one that each proxy has answered.
     requested: watch::Sender<u64>,
-    measured: watch::Sender<BTreeMap<u64, u64>>,
+    measured: watch::Sender<SortedMap<u64, u64>>,
     traffic: Mutex<Ledger>,
     failures: Mutex<Failures>,
     /// The data directory and the proxies in it, until [`Supervisor::run`].
@@ -228,7 +228,7 @@ impl Supervisor {
             directory: directory.clone(),
             key,
             sessions: JoinSet::new(),
-            serving: BTreeMap::new(),
+            serving: SortedMap::new(),
             count: 0,
         };
         tokio::select! {
@@ -260,7 +260,7 @@ struct Proxies {
     key: [u8; 32],
     sessions: JoinSet<(u64, String)>,
     /// Those that were not draining at their start, each with whether it runs this daemon's program.
-    serving: BTreeMap<u64, (CancellationToken, bool)>,
+    serving: SortedMap<u64, (CancellationToken, bool)>,
     count: u64,
 }
 
@@ -304,7 +304,7 @@ impl Proxies {
         let (dir, mut found) = std::mem::take(&mut *shared.found.lock());
         // Other nodes may have links to it.
         shared.is_needed.send_modify(|it| *it |= !found.is_empty());
-        found.sort_by_key(|it| it.hello.program == Program::own());
+        found.order_by_key(|it| it.hello.program == Program::own());
         found.into_iter().for_each(|it| self.add(it));
         // The old program serves until this daemon knows enough for the new one.
         let rejoined_at = Instant::now() + REJOIN_TIME;

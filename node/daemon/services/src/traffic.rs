@@ -1,12 +1,12 @@
 //! Adds up the usage that this node's proxies report, and passes it to the engine.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_engine::sizing::{MEASUREMENT_INTERVAL, SizingInput, Traffic};
 use starling_placement::sizing::{Latencies, RequestCounts};
 use starling_proxy::protocol::{Load, Usage};
+use starling_sorted::SortedMap;
 use starling_wire::{JobId, NodeId};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -103,17 +103,17 @@ pub struct Totals {
     /// The responses of the ingress in each status class.
     pub answers: [u64; 5],
     /// The number of connections from this node to each task that has any.
-    pub tasks: BTreeMap<Key, usize>,
+    pub tasks: SortedMap<Key, usize>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    placements: BTreeMap<Key, Meter>,
-    recent: BTreeMap<JobId, Recent>,
+    placements: SortedMap<Key, Meter>,
+    recent: SortedMap<JobId, Recent>,
     /// The requests since the last sample of the usage history.
-    pub(crate) unrecorded: BTreeMap<JobId, Latencies>,
+    pub(crate) unrecorded: SortedMap<JobId, Latencies>,
     /// The last report of each proxy, for its open connections.
-    last: BTreeMap<u64, Usage>,
+    last: SortedMap<u64, Usage>,
     /// Without the open connections.
     totals: Totals,
 }
@@ -201,14 +201,14 @@ impl Ledger {
     pub(crate) fn report(
         &mut self,
         now: Instant,
-        known: &BTreeMap<Key, Reporting>,
+        known: &SortedMap<Key, Reporting>,
     ) -> Vec<(NodeId, Traffic)> {
         self.recent
             .retain(|_, recent| now < recent.began + 2 * RECENT_PERIOD);
         for (key, it) in known.iter().filter(|(_, it)| it.lists_unused) {
             self.meter(*key, it.host, now);
         }
-        let mut open: BTreeMap<Key, RequestCounts> = BTreeMap::new();
+        let mut open: SortedMap<Key, RequestCounts> = SortedMap::new();
         for it in self
             .last
             .values()
@@ -262,7 +262,7 @@ mod tests {
 
     const HOST: NodeId = NodeId([1; 32]);
 
-    fn known(lists_unused: bool) -> BTreeMap<Key, Reporting> {
+    fn known(lists_unused: bool) -> SortedMap<Key, Reporting> {
         [(
             endpoint(0).key(),
             Reporting {

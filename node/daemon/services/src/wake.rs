@@ -18,7 +18,7 @@ impl Directory {
     /// Asks all reachable owners at once, so that an unreachable one causes no delay.
     pub(crate) fn request_wake(&self, job: JobId) {
         let directory = self.clone();
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             let view = directory.view();
             let owners = view
                 .reports()

@@ -4,10 +4,11 @@
 //! confirmed job count only if the worker owns or has hosted the job, and only under the confirmed names. A job that no
 //! admin confirms may be owned by workers alone, so its tasks count unless they use a name of a confirmed job.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use starling_engine::Engine;
 use starling_engine::trust::Roster;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::route::{ANY_HOST, Route};
 use starling_wire::{JobId, JobSpec, NodeId, TaskId};
 
@@ -23,13 +24,13 @@ pub(crate) fn read(engine: &Engine) -> Vec<JobNodes> {
     let entry = |job, spec: &JobSpec, owners: &[NodeId]| JobNodes {
         names: endpoint_of(spec, (TaskId { job, index: 0 }, 0), 0),
         owners: owners.to_vec(),
-        hosts: BTreeSet::new(),
+        hosts: SortedSet::new(),
     };
     let hosted = engine.hosted().filter_map(|it| {
         let spec = it.spec.filter(|spec| is_named(spec))?;
         Some((it.job, entry(it.job, spec, it.owners)))
     });
-    let mut jobs: BTreeMap<JobId, JobNodes> = hosted.collect();
+    let mut jobs: SortedMap<JobId, JobNodes> = hosted.collect();
     let owned = engine.jobs().filter(|job| !job.state.is_over());
     for job in owned.filter(|job| is_named(&job.spec)) {
         let open = (0..).zip(&job.tasks).filter(|(_, it)| !it.state.is_over());
@@ -53,10 +54,10 @@ struct Statement {
 /// The jobs that admins have confirmed. A statement stays valid while its node is unreachable.
 #[derive(Default)]
 pub(crate) struct Confirmed {
-    statements: BTreeMap<NodeId, Statement>,
-    jobs: BTreeMap<JobId, JobNodes>,
-    routes: BTreeMap<JobId, JobRoutes>,
-    services: BTreeSet<Service>,
+    statements: SortedMap<NodeId, Statement>,
+    jobs: SortedMap<JobId, JobNodes>,
+    routes: SortedMap<JobId, JobRoutes>,
+    services: SortedSet<Service>,
     /// The published host names, including wildcards.
     hosts: BTreeSet<String>,
 }

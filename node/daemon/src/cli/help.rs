@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use clap::{Arg, Command};
 use starling_cli::output::wrap;
+use starling_sorted::Order as _;
 
 /// The size of a screen.
 pub(super) const COLUMNS: usize = 80;
@@ -171,7 +172,7 @@ pub(super) fn short(path: &[&Command]) -> String {
             .into_iter()
             .flat_map(|(_, line)| line.split(' ')),
     );
-    args.sort_by_key(|arg| {
+    args.order_by_key(|arg| {
         let flags = [
             arg.get_long().map(|it| format!("--{it}")),
             arg.get_short().map(|it| format!("-{it}")),

@@ -1,6 +1,5 @@
 //! `starling join`: moves this machine's daemon into another cluster.
 
-use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Read};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,6 +13,7 @@ use starling_cli::error::CliError;
 use starling_cli::output;
 use starling_local::identity::leave_token;
 use starling_net::HostPort;
+use starling_sorted::SortedSet;
 use starling_trust::join::cluster_of;
 use starling_wire::token::Token;
 
@@ -103,7 +103,7 @@ async fn joined(
     let until = Instant::now() + JOIN_TIMEOUT;
     // Whether the daemon has restarted.
     let mut has_restarted = false;
-    let mut reported = BTreeSet::new();
+    let mut reported = SortedSet::new();
     while Instant::now() < until {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Ok(health) = client.health().await else {

@@ -15,7 +15,6 @@ mod reference;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -25,6 +24,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use starling_api::clipped;
 use starling_cli::{compose_share, output, tokens};
+use starling_sorted::SortedSet;
 
 use config_file::ConfigCommand;
 pub(crate) use config_file::{
@@ -189,7 +189,7 @@ fn suggest_visible(mut error: clap::Error) -> clap::Error {
         _ if error.kind() == ErrorKind::InvalidSubcommand && is_top_level(&error) => Vec::new(),
         _ => return error,
     };
-    let letters = |word: &str| word.chars().collect::<BTreeSet<_>>();
+    let letters = |word: &str| word.chars().collect::<SortedSet<_>>();
     let typed = error
         .get(ContextKind::InvalidSubcommand)
         .map(|typed| letters(&typed.to_string()));

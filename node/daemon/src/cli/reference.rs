@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use clap::{Arg, Command, CommandFactory as _};
 use starling_api::EventKind;
+use starling_sorted::Order as _;
 use starling_testing::generated_page;
 
 use super::{Cli, config_file, help};
@@ -143,7 +144,7 @@ fn the_generated_events_are_up_to_date() {
     let mut text = "`starling events` prints these kinds, and `--json` has them in `kind`. A client reads a kind of \
         a later version as `other`.\n\n| kind | meaning |\n| --- | --- |\n".to_owned();
     let mut kinds = EventKind::ALL.to_vec();
-    kinds.sort_by_key(|kind| kind.name());
+    kinds.order_by_key(|kind| kind.name());
     for kind in kinds {
         let _ = writeln!(
             text,

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
+use starling_sorted::Order as _;
 
 use crate::cli::DemoArgs;
 
@@ -160,7 +161,7 @@ fn generate(root: &Path) -> io::Result<PathBuf> {
 /// Collects regular files with readable names, in a fixed order, up to the limits.
 fn find(dir: &Path, files: &mut Vec<PathBuf>, bytes: &mut u64) -> io::Result<()> {
     let mut entries: Vec<_> = fs::read_dir(dir)?.collect::<Result<_, _>>()?;
-    entries.sort_by_key(fs::DirEntry::file_name);
+    entries.order_by_key(fs::DirEntry::file_name);
     for entry in entries {
         if files.len() >= MAX_FILES || *bytes >= MAX_BYTES {
             break;

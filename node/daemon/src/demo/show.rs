@@ -1,6 +1,5 @@
 //! The demo's output.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Instant;
 
@@ -9,6 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use starling_api::JobDetail;
 use starling_cli::output::line as print_line;
 use starling_fleet::fleet::Fleet;
+use starling_sorted::SortedMap;
 
 use super::digest::{Plan, Verified};
 use super::watch::Watch;
@@ -47,7 +47,7 @@ pub(super) fn result(
 ) {
     // Also list the nodes on which no task finished.
     let names = fleet.members.iter().map(|member| member.name.clone());
-    let mut per_node: BTreeMap<String, (u32, u32)> = names.map(|name| (name, (0, 0))).collect();
+    let mut per_node: SortedMap<String, (u32, u32)> = names.map(|name| (name, (0, 0))).collect();
     for task in details.iter().flat_map(|detail| &detail.tasks) {
         let name = task.node.as_ref().map_or("nowhere", |node| node.label());
         let (tasks, moved) = per_node.entry(name.to_owned()).or_default();

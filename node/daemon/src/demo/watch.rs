@@ -1,10 +1,11 @@
 //! Tracks the demo's jobs through their events.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
 use starling_api::{Event, EventKind, Streamed};
+use starling_sorted::SortedMap;
 
 use super::show;
 
@@ -18,7 +19,7 @@ pub(super) struct Watch {
     /// Time from the kill until the victim was marked dead.
     pub(super) noticed: Option<Duration>,
     /// Tasks that were lost with the victim, each with the time from the kill to its restart.
-    pub(super) displaced: BTreeMap<String, Option<Duration>>,
+    pub(super) displaced: SortedMap<String, Option<Duration>>,
     pub(super) retried: u64,
 }
 
@@ -31,7 +32,7 @@ impl Watch {
             victim: None,
             suspected: false,
             noticed: None,
-            displaced: BTreeMap::new(),
+            displaced: SortedMap::new(),
             retried: 0,
         }
     }

@@ -77,7 +77,7 @@ impl Machine {
         };
         let rules = TaskRules::new(&settings, data.path(), data.isolates())
             .map_err(|error| CliError::Other(error.to_string()))?;
-        let support = tokio::spawn(IsolationSupport::probe());
+        let support = starling_spawn::spawn(IsolationSupport::probe());
         let devices = resources::find(args)?;
         let mut listeners = Listeners::open(&http).await.map_err(failed)?;
         share_with_group(listeners.socket());
@@ -231,6 +231,6 @@ async fn open_network(args: &UpArgs, admission: &Admission) -> Result<Network, C
 
 /// Opens the content store. Scanning it can take a while.
 async fn open_files(dir: PathBuf, bound: u64) -> Result<starling_content::Store, CliError> {
-    let opened = tokio::task::spawn_blocking(move || starling_content::Store::open(&dir, bound));
+    let opened = starling_spawn::spawn_blocking(move || starling_content::Store::open(&dir, bound));
     opened.await.map_err(failed)?.map_err(failed)
 }

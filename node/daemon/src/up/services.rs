@@ -1,6 +1,5 @@
 //! The parts of a running daemon: they start together, run until the node leaves, and stop in order.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +34,7 @@ use starling_placement::Policy;
 use starling_placement::subnet::SUBNETS_LABEL;
 use starling_secrets::{SealingKey, Secrets};
 use starling_services as services;
+use starling_sorted::SortedSet;
 use starling_spec::labels::INGRESS_ADDRESS;
 use starling_store::Store;
 use starling_transfer::{Contents, Stage, keep, keep_declared, keep_images};
@@ -72,7 +72,7 @@ pub(super) async fn run(
     let timeouts = Timeouts::from_env().map_err(failed)?;
     let addresses = open_addresses(&admission, &mut machine).await?;
     let (engine, first) = restore(args, &mut admission, &mut machine, &store, &mut saved).await?;
-    let mut running: BTreeSet<(TaskId, Epoch)> =
+    let mut running: SortedSet<(TaskId, Epoch)> =
         saved.held.iter().map(|h| (h.task, h.epoch)).collect();
     let memory = machine.fixed.capacity.memory;
     let Machine {
@@ -211,11 +211,11 @@ pub(super) async fn run(
     };
     let (tell, scraped) = mpsc::channel(SCRAPED);
     let looking = [
-        tokio::spawn(scrape(handle.clone(), executor.clone(), tell.clone())),
-        tokio::spawn(check(handle.clone(), executor.clone(), tell)),
-        tokio::spawn(watched),
-        tokio::spawn(cluster.clone().watch_backlogs()),
-        tokio::spawn(crate::upgrade::follow_log(
+        starling_spawn::spawn(scrape(handle.clone(), executor.clone(), tell.clone())),
+        starling_spawn::spawn(check(handle.clone(), executor.clone(), tell)),
+        starling_spawn::spawn(watched),
+        starling_spawn::spawn(cluster.clone().watch_backlogs()),
+        starling_spawn::spawn(crate::upgrade::follow_log(
             cluster.clone(),
             !args.no_upgrade,
             timeouts.trial,
@@ -258,7 +258,7 @@ pub(super) async fn run(
         signals: handle.signals(),
         join,
     });
-    let driver = tokio::spawn(driver.run());
+    let driver = starling_spawn::spawn(driver.run());
     announce(&cluster, &admission, &listeners);
     handle.notes().reload_error = super::fallback::finish();
     let services = Services::start(
@@ -391,34 +391,35 @@ impl Services {
         let stop = CancellationToken::new();
         let (local, contents) = (cluster.local.clone(), cluster.contents.clone());
         let others = [
-            tokio::spawn(cluster.membership.clone().follow(
+            starling_spawn::spawn(cluster.membership.clone().follow(
                 local.handle.clone(),
                 cluster.net.clone(),
                 cluster.me.name.clone(),
                 cluster.data_dir.to_path_buf(),
             )),
-            tokio::spawn(forget(cluster.clone(), args.retention)),
-            tokio::spawn(notify::watch(
+            starling_spawn::spawn(forget(cluster.clone(), args.retention)),
+            starling_spawn::spawn(notify::watch(
                 cluster.clone(),
                 args.notify.clone(),
                 timeouts.notify,
             )),
-            tokio::spawn(local.secrets.clone().maintain()),
-            tokio::spawn(local.clone().record_usage(timeouts.usage)),
-            tokio::spawn(local.volumes.clone().delete_incomplete()),
-            tokio::spawn(keep(contents.clone())),
-            tokio::spawn(keep_declared(contents.clone())),
-            tokio::spawn(keep_images(contents.clone())),
-            tokio::spawn(cluster.clone().schedule_backups(timeouts.notify * 3)),
-            tokio::spawn(cluster.clone().pull_on_schedule()),
-            tokio::spawn(serve(cluster.clone(), calls)),
+            starling_spawn::spawn(local.secrets.clone().maintain()),
+            starling_spawn::spawn(local.clone().record_usage(timeouts.usage)),
+            starling_spawn::spawn(local.volumes.clone().delete_incomplete()),
+            starling_spawn::spawn(keep(contents.clone())),
+            starling_spawn::spawn(keep_declared(contents.clone())),
+            starling_spawn::spawn(keep_images(contents.clone())),
+            starling_spawn::spawn(cluster.clone().schedule_backups(timeouts.notify * 3)),
+            starling_spawn::spawn(cluster.clone().pull_on_schedule()),
+            starling_spawn::spawn(serve(cluster.clone(), calls)),
         ];
-        let doors = doors.map(|doors| tokio::spawn(doors.serve(cluster.local.for_ingress())));
+        let doors =
+            doors.map(|doors| starling_spawn::spawn(doors.serve(cluster.local.for_ingress())));
         let others = looking.into_iter().chain(others).chain(doors).collect();
-        let http = tokio::spawn(cluster.serve_api(listeners, users, stop.clone()));
+        let http = starling_spawn::spawn(cluster.serve_api(listeners, users, stop.clone()));
         let shipping = local
             .shipper
-            .map(|it| tokio::spawn(it.run(local.handle, stop.clone().cancelled_owned())));
+            .map(|it| starling_spawn::spawn(it.run(local.handle, stop.clone().cancelled_owned())));
         Self {
             stop,
             http,

@@ -1,6 +1,5 @@
 //! The conditions that stop a daemon: signals, and a refused first join.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use starling_driver::faults::Faults;
 use starling_engine::Command;
 use starling_local::handle::Handle;
 use starling_services::Directory;
+use starling_sorted::SortedMap;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
@@ -76,7 +76,7 @@ pub(super) async fn until_left(
         tracing::info!(
             "leaving: services move to other nodes, and other tasks are stopped; signal again to exit at once"
         );
-        tokio::spawn(leave(handle.clone(), directory.clone()));
+        starling_spawn::spawn(leave(handle.clone(), directory.clone()));
     }
 }
 
@@ -108,7 +108,7 @@ pub(super) async fn refused(
     if !fresh_join {
         std::future::pending::<()>().await;
     }
-    let mut logged = BTreeMap::new();
+    let mut logged = SortedMap::new();
     loop {
         let state = joining.borrow_and_update().clone();
         if state.linked {

@@ -132,7 +132,7 @@ pub(super) fn remove_unused(dir: &Path) {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work)
+    starling_spawn::spawn_blocking(work)
         .await
         .map_err(io::Error::other)?
 }

@@ -3,11 +3,11 @@
 //! All peers share one smallest window, so the number of receivers does not multiply the load on a slow uplink. Anything
 //! above that is earned per peer, because a fast transfer on the LAN is no evidence about the uplink.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use starling_sorted::SortedMap;
 use starling_wire::NodeId;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ impl Path {
 
 #[derive(Debug)]
 pub(crate) struct UploadBudget {
-    paths: Mutex<BTreeMap<NodeId, Path>>,
+    paths: Mutex<SortedMap<NodeId, Path>>,
     /// The smallest window, which requests get in order of arrival.
     shared: Semaphore,
     released: Notify,
@@ -118,7 +118,7 @@ impl UploadBudget {
         })
     }
 
-    fn paths(&self) -> MutexGuard<'_, BTreeMap<NodeId, Path>> {
+    fn paths(&self) -> MutexGuard<'_, SortedMap<NodeId, Path>> {
         self.paths.lock()
     }
 }

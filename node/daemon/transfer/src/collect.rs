@@ -7,6 +7,7 @@ use std::time::Duration;
 use starling_api::{ApiError, ResultsView, TaskResults, TaskView, codes};
 use starling_content::{Part, Results};
 use starling_peer::{ask, call};
+use starling_sorted::Order as _;
 use starling_wire::{Digest, Epoch, JobId, NodeId, TaskId};
 use tokio::time::timeout;
 
@@ -24,7 +25,7 @@ impl Contents {
     /// Stores the matching files from the directory of a task that has exited.
     pub async fn collect(&self, key: (TaskId, Epoch), dir: PathBuf, patterns: &[String]) {
         let (contents, patterns) = (self.clone(), patterns.to_vec());
-        let collected = tokio::task::spawn_blocking(move || {
+        let collected = starling_spawn::spawn_blocking(move || {
             let (results, now) = (&contents.shared.results, contents.shared.clock.now());
             results.collect(key, &dir, &patterns, now)
         });
@@ -81,7 +82,7 @@ impl Contents {
             return Err(ApiError::new(codes::STORAGE, "no space for a copy"));
         }
         let (contents, label) = (self.clone(), label(key.0, Some(host)));
-        let copy = tokio::spawn(timeout(COPY_TIMEOUT, async move {
+        let copy = starling_spawn::spawn(timeout(COPY_TIMEOUT, async move {
             let fetched = contents.fetch_within(content.0, &label, Duration::ZERO);
             fetched.await.map_err(unavailable)?;
             let (results, now) = (&contents.shared.results, contents.shared.clock.now());
@@ -108,7 +109,7 @@ impl Contents {
     /// Reads a part of a content from another node, preferably `node`, without storing it.
     pub async fn read_part(&self, node: NodeId, part: Part) -> Result<Vec<u8>, ApiError> {
         let mut nodes = self.holders(None).await;
-        nodes.sort_by_key(|other| *other != node);
+        nodes.order_by_key(|other| *other != node);
         for node in nodes.into_iter().take(MAX_ASKED) {
             if let Some(bytes) = read_part(&*self.shared.net, node, part).await {
                 return Ok(bytes);
@@ -150,7 +151,10 @@ impl Contents {
         };
         if let Some(name) = found.hash.as_ref().and_then(|hash| hash.parse().ok()) {
             let contents = self.clone();
-            let fetch = tokio::spawn(async move { contents.fetch_results(id, &found, name).await });
+            let fetch =
+                starling_spawn::spawn(
+                    async move { contents.fetch_results(id, &found, name).await },
+                );
             match timeout(WAIT_TIMEOUT, fetch).await {
                 Ok(fetched) => fetched.map_err(unavailable)?.map_err(unavailable)?,
                 Err(_) => view.here = false,

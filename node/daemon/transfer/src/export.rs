@@ -180,7 +180,7 @@ impl Contents {
         reply: &mut CallReply,
     ) -> Option<()> {
         let contents = self.clone();
-        let mut export = tokio::spawn(async move { contents.make(&wanted, &id).await });
+        let mut export = starling_spawn::spawn(async move { contents.make(&wanted, &id).await });
         loop {
             let step = tokio::select! {
                 made = &mut export => match made {
@@ -226,7 +226,7 @@ impl Contents {
 
     async fn make_of_file(&self, path: PathBuf) -> Result<Digest, String> {
         let store = self.store().clone();
-        let made = tokio::task::spawn_blocking(move || {
+        let made = starling_spawn::spawn_blocking(move || {
             let packed = pack(&path)?;
             packed.keep_in(&store)?;
             Ok(packed.name())
@@ -249,14 +249,14 @@ impl Contents {
         let mut import = Import::begin(self.store(), about).map_err(|error| error.to_string())?;
         while let Some(piece) = pieces.next().await {
             let piece = piece.map_err(|error| error.to_string())?;
-            let pushed = tokio::task::spawn_blocking(move || {
+            let pushed = starling_spawn::spawn_blocking(move || {
                 import.push(&piece)?;
                 Ok::<_, ContentError>(import)
             });
             let pushed = pushed.await.map_err(|error| error.to_string())?;
             import = pushed.map_err(|error| error.to_string())?;
         }
-        let finished = tokio::task::spawn_blocking(move || import.finish()).await;
+        let finished = starling_spawn::spawn_blocking(move || import.finish()).await;
         let finished = finished.map_err(|error| error.to_string())?;
         finished.map_err(|error| error.to_string())
     }

@@ -11,6 +11,7 @@ use starling_content::{Chunk, ContentError, List, MAX_LIST};
 use starling_net::CallStream;
 use starling_peer::content::{ContentRequest, READ_TIMEOUT};
 use starling_peer::{PeerRequest, open};
+use starling_sorted::Order as _;
 use starling_wire::{Digest, JobId, NodeId, TaskId};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -135,7 +136,7 @@ impl Contents {
         loop {
             let mut holders = self.holders(label.job).await;
             // Try the preferred holder first.
-            holders.sort_by_key(|holder| Some(*holder) != label.from);
+            holders.order_by_key(|holder| Some(*holder) != label.from);
             for holder in holders.into_iter().take(MAX_HOLDERS) {
                 let before = progress.stored;
                 let left = self
@@ -174,7 +175,7 @@ impl Contents {
     /// Flushes all fetched content to disk.
     pub async fn settle(&self) -> Result<(), FetchError> {
         let store = self.store().clone();
-        let synced = tokio::task::spawn_blocking(move || store.sync()).await;
+        let synced = starling_spawn::spawn_blocking(move || store.sync()).await;
         let what = "files".to_owned();
         match synced {
             Ok(Ok(())) => Ok(()),
@@ -317,7 +318,7 @@ impl Contents {
             let most = MIN_WINDOW.max(window.bytes() / streams as u32);
             while requests.len() < STREAMS && in_flight + most <= window.bytes() {
                 // Finish partial chunks first, because they are lost if the holder fails.
-                idle.sort_by_key(|stream| !stream.is_complete());
+                idle.order_by_key(|stream| !stream.is_complete());
                 let mut stream = idle.pop().unwrap_or_default();
                 stream.refill(&mut pending, most);
                 if stream.is_complete() {
@@ -378,7 +379,7 @@ impl Contents {
         work: impl FnOnce(starling_content::Store) -> Result<T, ContentError> + Send + 'static,
     ) -> Result<T, HolderError> {
         let store = self.store().clone();
-        let done = tokio::task::spawn_blocking(move || work(store)).await;
+        let done = starling_spawn::spawn_blocking(move || work(store)).await;
         Ok(done.map_err(|error| HolderError::Holder(error.to_string()))??)
     }
 }

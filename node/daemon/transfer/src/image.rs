@@ -174,7 +174,7 @@ impl Loading {
         let chunk = *self.list.chunks.get(self.at)?;
         self.at += 1;
         let store = self.contents.store().clone();
-        let bytes = tokio::task::spawn_blocking(move || store.get(chunk.hash)).await;
+        let bytes = starling_spawn::spawn_blocking(move || store.get(chunk.hash)).await;
         let bytes = bytes.map_err(std::io::Error::other);
         Some(bytes.and_then(|bytes| bytes.map_err(std::io::Error::other)))
     }

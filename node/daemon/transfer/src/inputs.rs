@@ -1,6 +1,5 @@
 //! The inputs of a pipeline step: the merged output files of earlier jobs. Each host assembles them once per job.
 
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::future::ready;
 
@@ -10,6 +9,7 @@ use starling_content::{Merge, Part, TreeFile, digest, read_tree};
 use starling_engine::Engine;
 use starling_peer::ask;
 use starling_peer::call::{self, Call};
+use starling_sorted::SortedMap;
 use starling_trust::members::check_job_lists;
 use starling_views::views;
 use starling_wire::content::DEFAULT_MODE;
@@ -18,7 +18,7 @@ use starling_wire::{Digest, JobFile, JobId, JobSpec, NodeId, TaskId};
 use super::{Contents, FETCHES};
 
 /// The name and size of the merged output of jobs that have succeeded. It never changes.
-pub(crate) type Merged = tokio::sync::Mutex<BTreeMap<JobId, (Digest, u64)>>;
+pub(crate) type Merged = tokio::sync::Mutex<SortedMap<JobId, (Digest, u64)>>;
 /// A message for users.
 type Problem = Box<dyn Error + Send + Sync>;
 

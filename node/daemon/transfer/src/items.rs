@@ -155,6 +155,6 @@ impl Contents {
         self.fetch(index.name(), &label).await?;
         let store = self.store().clone();
         let read = move || ItemList::read(&list, &mut |chunk| store.get(chunk.hash));
-        Ok(tokio::task::spawn_blocking(read).await??)
+        Ok(starling_spawn::spawn_blocking(read).await??)
     }
 }

@@ -2,13 +2,13 @@
 //! hosts. An owner fetches a job's files even if it runs none of its tasks, so that the files survive the loss of one
 //! node, as the job's record does.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use starling_engine::Engine;
 use starling_engine::declared::{Progress, name_of};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::declared::{Entry, Service};
 use starling_wire::{Digest, JobFile, JobId, JobSpec, Restart};
 use tokio::time::Instant;
@@ -29,7 +29,7 @@ const MAX_EARLIER_FILES: u64 = 1 << 20;
 /// Pins needed content and fetches the missing files of owned jobs. Never returns.
 pub fn keep(contents: Contents) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut not_before: BTreeMap<JobId, Instant> = BTreeMap::new();
+        let mut not_before: SortedMap<JobId, Instant> = SortedMap::new();
         let mut pace = contents.shared.handle.pace();
         loop {
             if let Ok((mut pins, owned)) = contents.shared.handle.read(needed).await {
@@ -61,7 +61,7 @@ pub fn keep(contents: Contents) -> BoxFuture<'static, ()> {
             drop(contents.shared.items.trim());
             let store = contents.store().clone();
             // Fails only when the Tokio runtime shuts down.
-            let _ = tokio::task::spawn_blocking(move || store.sweep_whole()).await;
+            let _ = starling_spawn::spawn_blocking(move || store.sweep_whole()).await;
             pace.next(POLL_INTERVAL, !not_before.is_empty()).await;
         }
     })
@@ -69,8 +69,8 @@ pub fn keep(contents: Contents) -> BoxFuture<'static, ()> {
 
 /// The content that declarations and an upgrade refer to, each with whether every admin keeps it. Larger files stay on the node that
 /// has them only until their job exists.
-fn declared_content(engine: &Engine) -> BTreeMap<Digest, bool> {
-    let (table, mut all) = (engine.declarations(), BTreeMap::new());
+fn declared_content(engine: &Engine) -> SortedMap<Digest, bool> {
+    let (table, mut all) = (engine.declarations(), SortedMap::new());
     if let Some((_, upgrade)) = engine
         .roster()
         .upgrade()
@@ -117,7 +117,7 @@ fn declared_content(engine: &Engine) -> BTreeMap<Digest, bool> {
 /// Copies the small files of declarations to this node, so that it can create their jobs when all owners are lost.
 pub fn keep_declared(contents: Contents) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut retries: BTreeMap<Digest, (Instant, Duration)> = BTreeMap::new();
+        let mut retries: SortedMap<Digest, (Instant, Duration)> = SortedMap::new();
         let mut pace = contents.shared.handle.pace();
         loop {
             pace.next(POLL_INTERVAL, !retries.is_empty()).await;
@@ -162,7 +162,7 @@ impl Contents {
 pub fn keep_images(contents: Contents) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         // The time of each job's next attempt; none after a success.
-        let mut attempts: BTreeMap<JobId, Option<Instant>> = BTreeMap::new();
+        let mut attempts: SortedMap<JobId, Option<Instant>> = SortedMap::new();
         let mut next_eviction = Instant::now();
         let mut pace = contents.shared.handle.pace();
         loop {
@@ -199,7 +199,7 @@ pub fn keep_images(contents: Contents) -> BoxFuture<'static, ()> {
     })
 }
 
-fn with_recorded_images(engine: &Engine) -> BTreeMap<JobId, Arc<JobSpec>> {
+fn with_recorded_images(engine: &Engine) -> SortedMap<JobId, Arc<JobSpec>> {
     let jobs = engine.jobs().filter(|job| {
         let spec = &job.spec;
         let is_lasting = spec.restart == Restart::Always || spec.schedule.is_some();
@@ -210,7 +210,7 @@ fn with_recorded_images(engine: &Engine) -> BTreeMap<JobId, Arc<JobSpec>> {
 }
 
 /// The inputs of finished jobs that have tasks to retry.
-fn inputs_for_retry(engine: &Engine) -> BTreeSet<Digest> {
+fn inputs_for_retry(engine: &Engine) -> SortedSet<Digest> {
     let jobs = engine
         .jobs()
         .filter(|job| job.counts.failed + job.counts.stopped > 0);
@@ -220,11 +220,11 @@ fn inputs_for_retry(engine: &Engine) -> BTreeSet<Digest> {
 }
 
 /// The content to pin, and the files of the unfinished jobs that this node owns.
-fn needed(engine: &Engine) -> (BTreeSet<Digest>, BTreeMap<JobId, Vec<JobFile>>) {
+fn needed(engine: &Engine) -> (SortedSet<Digest>, SortedMap<JobId, Vec<JobFile>>) {
     let live = engine
         .jobs()
         .filter(|job| !job.state.is_over() && job.spec.contents().next().is_some());
-    let owned: BTreeMap<JobId, Vec<JobFile>> = live
+    let owned: SortedMap<JobId, Vec<JobFile>> = live
         .map(|job| (job.id, job.spec.contents().cloned().collect()))
         .collect();
     let hosted = engine.hosted().filter_map(|hosted| hosted.spec);

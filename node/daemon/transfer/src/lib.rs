@@ -33,7 +33,6 @@ mod spread;
 mod stage;
 mod window;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -46,6 +45,7 @@ use starling_exec::Containers;
 use starling_local::clock::Clock;
 use starling_local::handle::Handle;
 use starling_peer::Peers;
+use starling_sorted::{Order as _, SortedMap};
 use starling_wire::{Digest, JobId, NodeId};
 use tokio::sync::Semaphore;
 
@@ -87,7 +87,7 @@ struct Shared {
     /// The directories whose files other nodes may fetch.
     images: ImageDirs,
     /// The digests of exported images and files, by source and ID.
-    exported: tokio::sync::Mutex<BTreeMap<String, Digest>>,
+    exported: tokio::sync::Mutex<SortedMap<String, Digest>>,
     /// The collected output files of tasks.
     results: ResultStore,
     merged: inputs::Merged,
@@ -95,7 +95,7 @@ struct Shared {
     fetches: Semaphore,
     served: Arc<Semaphore>,
     /// One lock per download in progress, so that concurrent requests share it.
-    in_progress: Mutex<BTreeMap<Digest, Arc<tokio::sync::Mutex<()>>>>,
+    in_progress: Mutex<SortedMap<Digest, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 impl Contents {
@@ -216,7 +216,7 @@ fn order_holders(
             .position(|owner| owner == node)
             .unwrap_or(owners.len())
     };
-    nodes.sort_by_key(|node| (owner_rank(node), !is_near(node)));
+    nodes.order_by_key(|node| (owner_rank(node), !is_near(node)));
     let near = nodes.iter().copied().filter(|node| is_near(node));
     let mut first: Vec<NodeId> = near.take(MAX_NEAR_HOLDERS).collect();
     nodes.retain(|node| !first.contains(node));

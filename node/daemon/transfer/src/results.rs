@@ -1,6 +1,5 @@
 //! Finds the output files of tasks in the cluster, and reads them from other nodes without storing them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use futures::StreamExt;
@@ -10,6 +9,7 @@ use starling_content::{CHUNK, MAX_LIST, Part, ResultStore, Results, pack_files};
 use starling_peer::content::{ContentRequest, READ_TIMEOUT};
 use starling_peer::{PeerRequest, ask, open};
 use starling_peer::{Peers, call};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{Digest, JobId, NodeId};
 use tokio::time::timeout;
 
@@ -39,7 +39,7 @@ impl Search<'_> {
             if let Some((first, last)) = page.range() {
                 page.add(self.me, self.local.range(job, first, last));
             }
-            let hosts: BTreeSet<NodeId> = page.open.values().map(|(_, host)| *host).collect();
+            let hosts: SortedSet<NodeId> = page.open.values().map(|(_, host)| *host).collect();
             for is_host in [true, false] {
                 let mut nodes = self.others.clone();
                 nodes.retain(|node| hosts.contains(node) == is_host);
@@ -75,7 +75,7 @@ struct Page<'a> {
     tasks: &'a [TaskView],
     found: Vec<TaskResults>,
     /// The position and host of each task that was placed and has not been found, by index.
-    open: BTreeMap<u32, (usize, NodeId)>,
+    open: SortedMap<u32, (usize, NodeId)>,
 }
 
 impl<'a> Page<'a> {

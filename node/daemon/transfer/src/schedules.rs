@@ -32,7 +32,7 @@ fn start(node: Node) -> Contents {
         (None, Duration::from_secs(30), ImageDirs::default()),
     );
     let contents = contents.unwrap();
-    tokio::spawn(keep(contents.clone()));
+    starling_spawn::spawn(keep(contents.clone()));
     contents
 }
 

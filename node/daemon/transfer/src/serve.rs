@@ -114,7 +114,7 @@ impl Contents {
             .take(MAX_CHUNKS_PER_REQUEST)
             .copied()
             .collect();
-        tokio::task::spawn_blocking(move || {
+        starling_spawn::spawn_blocking(move || {
             let (mut skip, mut left) = (skip, most);
             for hash in hashes {
                 match store.get_part(hash, std::mem::take(&mut skip), left) {

@@ -5,7 +5,6 @@ mod mounts;
 mod prefetch;
 mod scratch;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -20,6 +19,7 @@ use starling_engine::Engine;
 use starling_exec::{ExecEvent, Executor, Executors, Launch, PASSABLE, TaskLimits};
 use starling_peer::content::ExportSource;
 use starling_secrets::Secrets;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::content::CONTAINER_TASK_DIR;
 use starling_wire::{Epoch, JobFile, JobSpec, Outcome, Restart, TaskId, codec};
 use tokio::sync::{mpsc, watch};
@@ -61,7 +61,7 @@ struct Shared {
     executor: Executors,
     secrets: Secrets,
     dir: PathBuf,
-    states: Mutex<BTreeMap<Key, StageState>>,
+    states: Mutex<SortedMap<Key, StageState>>,
     events: mpsc::Sender<ExecEvent>,
 }
 
@@ -88,14 +88,14 @@ impl Stage {
         contents: Contents,
         executor: Executors,
         secrets: Secrets,
-        held: &BTreeSet<Key>,
+        held: &SortedSet<Key>,
     ) -> io::Result<(Self, mpsc::Receiver<ExecEvent>)> {
         let dir = executor.dir().join(FILES);
         DirBuilder::new().recursive(true).create(&dir)?;
         fs::set_permissions(&dir, Permissions::from_mode(PASSABLE))?;
         // Container mounts need absolute paths.
         let dir = dir.canonicalize()?;
-        let mut states = BTreeMap::new();
+        let mut states = SortedMap::new();
         for entry in fs::read_dir(&dir)?.flatten() {
             let key = entry.file_name().to_str().and_then(key_of);
             match key.filter(|key| held.contains(key)) {
@@ -140,14 +140,16 @@ impl Stage {
         states.insert(key, StageState::Preparing(stop, Changes::default()));
         drop(states);
         let shared = Arc::clone(&self.shared);
-        tokio::spawn(async move { shared.prepare(launch, &spec, stopped).await });
+        starling_spawn::spawn(async move { shared.prepare(launch, &spec, stopped).await });
     }
 
     /// Reports that an allocation cannot start on this node.
     pub fn refuse(&self, key: Key, reason: String) {
         self.shared.states().insert(key, StageState::Ended);
         let shared = Arc::clone(&self.shared);
-        tokio::spawn(async move { shared.report_end(key, Outcome::NotStarted(reason)).await });
+        starling_spawn::spawn(
+            async move { shared.report_end(key, Outcome::NotStarted(reason)).await },
+        );
     }
 
     /// Stops an allocation that has not reached the executor. Returns false if the executor must stop it.
@@ -204,7 +206,7 @@ impl Stage {
             Some(StageState::Ended | StageState::Handed(_)) => {
                 self.shared.keep_scratch(*key);
                 let (path, store) = (self.shared.path(*key), self.shared.contents.store().clone());
-                tokio::task::spawn_blocking(move || store.remove_task_dir(&path));
+                starling_spawn::spawn_blocking(move || store.remove_task_dir(&path));
                 matches!(states.remove(key), Some(StageState::Handed(_)))
             }
         });
@@ -222,7 +224,7 @@ impl Stage {
     /// Collects the output files of an exited task, and then reports its exit.
     pub fn collect(&self, key: Key, patterns: Vec<String>, outcome: Outcome) {
         let shared = Arc::clone(&self.shared);
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             let directory = shared.path(key).join(TASK_DIR);
             shared.contents.collect(key, directory, &patterns).await;
             if outcome == Outcome::Exited(0) {
@@ -278,7 +280,7 @@ fn patterns_of(path: &Path) -> Vec<String> {
 }
 
 impl Shared {
-    fn states(&self) -> MutexGuard<'_, BTreeMap<Key, StageState>> {
+    fn states(&self) -> MutexGuard<'_, SortedMap<Key, StageState>> {
         self.states.lock()
     }
 
@@ -395,7 +397,7 @@ impl Shared {
                 .insert(VARIABLE.to_owned(), CONTAINER_TASK_DIR.to_owned());
             self.return_scratch(launch);
             let (mut own, files) = (launch.clone(), spec.files.clone());
-            let mounted = tokio::task::spawn_blocking(move || {
+            let mounted = starling_spawn::spawn_blocking(move || {
                 mounts::add(&mut own, &files, &path).map(|()| own)
             });
             *launch = mounted.await.map_err(|error| error.to_string())??;
@@ -457,7 +459,7 @@ impl Shared {
             until_stopped(stop, self.fetch(task, &files)).await?;
             let (layout, stop) = (Arc::clone(&layout), stop.clone());
             let (store, note) = (self.contents.store().clone(), codec::encode(&patterns));
-            let placed = tokio::task::spawn_blocking(move || {
+            let placed = starling_spawn::spawn_blocking(move || {
                 layout.create(&store, &|| stop.borrow().is_some())?;
                 // A restarted daemon may have no other record of the job.
                 fs::write(layout.path.join(PATTERNS), note)

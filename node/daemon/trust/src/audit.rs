@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use starling_api::{ApiError, AuditQuery, AuditRecord, NodeRef, codes};
 use starling_local::trust::Published;
+use starling_sorted::Order as _;
 use tokio::sync::{mpsc, oneshot};
 
 use refusals::{Refusals, is_refusal};
@@ -117,7 +118,7 @@ impl Audit {
 /// Sorts records by time, and retains the newest `limit`. Only the newest refusals displace changes.
 pub(crate) fn keep_newest(records: &mut Vec<AuditRecord>, limit: u32) {
     let limit = limit as usize;
-    records.sort_by_key(|record| record.at_ms);
+    records.order_by_key(|record| record.at_ms);
     let refusals = records.iter().filter(|it| is_refusal(it)).count();
     let allowed = limit
         .saturating_sub(records.len() - refusals)

@@ -19,6 +19,7 @@ use starling_engine::{Command, CommandError, Engine};
 use starling_gossip::MemberState;
 use starling_local::handle::Handle;
 use starling_net::is_relay_addr;
+use starling_sorted::Order as _;
 use starling_wire::token::{Credential, InviteKey, Token};
 use starling_wire::trust::{Action, Invite, KeyId, NodeRole};
 use starling_wire::{Ed25519, NodeId, Signer};
@@ -249,7 +250,7 @@ fn seeds(engine: &Engine) -> Result<Vec<(NodeId, Vec<String>)>, ApiError> {
         .filter_map(|member| Some((member.node, member.fixed?.addrs.clone())))
         .collect();
     // A node that uses a relay may accept no connections from the new machine.
-    others.sort_by_key(|(_, addrs)| addrs.iter().any(|addr| is_relay_addr(addr)));
+    others.order_by_key(|(_, addrs)| addrs.iter().any(|addr| is_relay_addr(addr)));
     others.truncate(TOKEN_MEMBERS);
     others.insert(0, (me, gossip.my_fixed().addrs.clone()));
     if others.iter().all(|(_, addrs)| addrs.is_empty()) {

@@ -3,7 +3,6 @@
 mod addresses;
 mod roles;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use starling_engine::{Command, Engine};
 use starling_local::handle::Handle;
 use starling_net::Net;
 use starling_peer::call;
+use starling_sorted::{Order as _, SortedSet};
 use starling_views::views;
 use starling_wire::trust::{self, Action, Credential, KeyId};
 use starling_wire::{NodeId, Time};
@@ -70,7 +70,7 @@ impl Users {
     /// The valid users that `name` has added, directly or through others.
     fn added_through(&self, name: &str) -> Vec<String> {
         let (roster, now) = (self.roster(), self.now());
-        let (mut found, mut issuers) = (BTreeSet::new(), vec![name]);
+        let (mut found, mut issuers) = (SortedSet::new(), vec![name]);
         while let Some(issuer) = issuers.pop() {
             let all = roster.credentials().values().map(|it| &it.credential);
             let added = all
@@ -82,7 +82,7 @@ impl Users {
             .credentials()
             .values()
             .filter(|it| is_listed(it, now));
-        let valid: BTreeSet<_> = valid.map(|it| it.credential.name.as_str()).collect();
+        let valid: SortedSet<_> = valid.map(|it| it.credential.name.as_str()).collect();
         found
             .intersection(&valid)
             .map(ToString::to_string)
@@ -108,7 +108,7 @@ impl Users {
         }
         self.directory.refresh().await;
         let mut nodes = self.api_nodes(&[]);
-        nodes.sort_by_key(|node| node.id != self.me.to_string());
+        nodes.order_by_key(|node| node.id != self.me.to_string());
         let mut added = AddedUser::default();
         added
             .warnings
@@ -294,7 +294,7 @@ pub fn listed(roster: &Roster, now: Time) -> Vec<UserView> {
         user
     });
     let mut users: Vec<_> = users.collect();
-    users.sort_by(|a, b| a.name.cmp(&b.name));
+    users.order_by(|a, b| a.name.cmp(&b.name));
     users
 }
 

@@ -1,11 +1,11 @@
 //! The floating addresses of the cluster, from the parts that its nodes report.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use starling_api::{AddressView, Event, EventKind, HealthLevel, NodeRef, Problem};
 use starling_engine::Engine;
 use starling_engine::addresses::{AddressChange, State, User};
+use starling_sorted::SortedMap;
 
 use crate::findings::NodeFindings;
 
@@ -45,7 +45,7 @@ pub fn event(engine: &Engine, at_ms: u64, change: AddressChange, message: String
 }
 
 pub fn list(parts: &[(NodeRef, NodeFindings)]) -> Vec<AddressView> {
-    let mut all: BTreeMap<(IpAddr, &User), AddressView> = BTreeMap::new();
+    let mut all: SortedMap<(IpAddr, &User), AddressView> = SortedMap::new();
     for (node, part) in parts {
         for (address, user, state) in &part.addresses {
             let view = all.entry((*address, user)).or_default();
@@ -63,7 +63,7 @@ pub fn list(parts: &[(NodeRef, NodeFindings)]) -> Vec<AddressView> {
         }
     }
     let held = all.iter().filter(|(_, view)| !view.holders.is_empty());
-    let held: BTreeMap<IpAddr, &User> = held.map(|(key, _)| *key).collect();
+    let held: SortedMap<IpAddr, &User> = held.map(|(key, _)| *key).collect();
     for ((address, _), view) in all.iter_mut().filter(|(_, view)| view.holders.is_empty()) {
         if let Some(other) = held.get(address) {
             view.problems = vec![format!("{other} uses it; give each its own address")];

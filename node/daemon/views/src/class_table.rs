@@ -1,9 +1,8 @@
 //! Export and import of the class table.
 
-use std::collections::BTreeSet;
-
 use starling_api::{ApiError, ClassTable, ClassesImported, TableCell, TableClass};
 use starling_engine::Engine;
+use starling_sorted::{Order as _, SortedSet};
 use starling_wire::Total;
 use starling_wire::observation::{ImportedCell, column_of};
 use starling_wire::pairs::PairColumn;
@@ -69,7 +68,7 @@ fn fill(mut classes: Vec<TableClass>) -> ClassTable {
             .map(|cell| u64::from(cell.count))
             .sum::<u64>()
     };
-    classes.sort_by_cached_key(|class| std::cmp::Reverse(values(class)));
+    classes.order_by_cached_key(|class| std::cmp::Reverse(values(class)));
     let (mut table, mut size) = (ClassTable::new(Vec::new()), Size::default());
     for class in classes {
         let larger = size.with(&class);
@@ -107,7 +106,7 @@ pub fn validate(table: &ClassTable) -> Result<Vec<ImportedCell>, ApiError> {
         );
         return Err(ApiError::invalid("classes", problem, REMEDY));
     }
-    let (mut cells, mut seen) = (Vec::new(), BTreeSet::new());
+    let (mut cells, mut seen) = (Vec::new(), SortedSet::new());
     for (at, class) in table.classes.iter().enumerate() {
         for (index, cell) in class.cells.iter().enumerate() {
             let invalid = |problem: String| {

@@ -1,12 +1,12 @@
 //! API views of workload classes and their interference.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_api::{CellView, ClassView, InterferenceView, NeighbourView, ObserverView, PairView};
 use starling_engine::Engine;
 use starling_placement::learn::{Colocation, EIGHTY, Pair, PairCell, PlatformId, Profile};
 use starling_placement::{ClassId, Column, PRIOR, RESOURCES};
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_wire::observation::{column_name, column_of};
 
 use super::views::node_ref;
@@ -21,14 +21,14 @@ const PRIOR_DEVIATION: f64 = 0.25;
 /// The classes, sorted by name.
 pub fn classes(engine: &Engine) -> Vec<ClassView> {
     let names = engine.gossip().observations().classes();
-    let ids: BTreeMap<ClassId, &str> = names.map(|name| (ClassId::of(name), name)).collect();
+    let ids: SortedMap<ClassId, &str> = names.map(|name| (ClassId::of(name), name)).collect();
     let names = engine.gossip().observations().classes();
     let classes = names.map(|name| class(engine, name, &ids));
     // A class without cells is only the tombstone of a forgotten class.
     classes.filter(|class| !class.cells.is_empty()).collect()
 }
 
-fn class(engine: &Engine, name: &str, names: &BTreeMap<ClassId, &str>) -> ClassView {
+fn class(engine: &Engine, name: &str, names: &SortedMap<ClassId, &str>) -> ClassView {
     let table = engine.gossip().observations();
     let columns = table
         .columns(name)
@@ -36,9 +36,9 @@ fn class(engine: &Engine, name: &str, names: &BTreeMap<ClassId, &str>) -> ClassV
     let cells = columns.filter_map(|column| cell(engine, name, column));
     let mut cells: Vec<CellView> = cells.collect();
     // Run times come first.
-    cells.sort_by_key(|cell| !matches!(column_of(&cell.column), Some(Column::Platform(_))));
+    cells.order_by_key(|cell| !matches!(column_of(&cell.column), Some(Column::Platform(_))));
     let seen = cells.iter().flat_map(|cell| &cell.observers);
-    let observers: BTreeSet<&str> = seen.map(|seen| seen.node.id.as_str()).collect();
+    let observers: SortedSet<&str> = seen.map(|seen| seen.node.id.as_str()).collect();
     let neighbours = engine.learned().neighbours(ClassId::of(name)).into_iter();
     let neighbours = neighbours.filter_map(|(class, share)| {
         let class = (*names.get(&class)?).to_owned();
@@ -141,13 +141,13 @@ impl<'a> Paired<'a> {
 
 /// The estimated slowdown of each pair of classes on a machine with this node's CPU count, worst first.
 pub fn interference(engine: &Engine) -> Vec<PairView> {
-    let ids: BTreeSet<ClassId> = engine.learned().disturbing().collect();
+    let ids: SortedSet<ClassId> = engine.learned().disturbing().collect();
     let names = engine.gossip().observations().classes();
     let classes = names.map(|name| Paired::new(engine, name));
     let mut classes: Vec<_> = classes
         .filter(|class| class.samples > 0.0 || ids.contains(&class.id))
         .collect();
-    classes.sort_by(|a, b| b.measurements().total_cmp(&a.measurements()));
+    classes.order_by(|a, b| b.measurements().total_cmp(&a.measurements()));
     classes.truncate(MAX_PAIRED);
     let pairs = classes
         .iter()
@@ -160,7 +160,7 @@ pub fn interference(engine: &Engine) -> Vec<PairView> {
             0.0
         }
     };
-    pairs.sort_by(|a, b| {
+    pairs.order_by(|a, b| {
         failing(b)
             .total_cmp(&failing(a))
             .then(b.estimate.slowdown.total_cmp(&a.estimate.slowdown))

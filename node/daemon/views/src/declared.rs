@@ -1,6 +1,5 @@
 //! API views of declarations and revisions.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use starling_api::{
@@ -9,6 +8,7 @@ use starling_api::{
 use starling_engine::Engine;
 use starling_engine::declared::{Progress, name_of};
 use starling_gossip::MemberState;
+use starling_sorted::SortedSet;
 use starling_wire::declared::{Revision, Transition, Verdict};
 
 pub fn project(engine: &Engine, project: &str) -> DeclaredProject {
@@ -97,7 +97,7 @@ pub fn history(engine: &Engine, project: &str) -> Result<Vec<RevisionView>, ApiE
             Progress::Pending | Progress::Updating(_)
         )
     });
-    let mut before = BTreeSet::new();
+    let mut before = SortedSet::new();
     let views = table.revisions(project).map(|(number, revision)| {
         let services = revision.services.iter().collect();
         let changed = before
@@ -106,7 +106,7 @@ pub fn history(engine: &Engine, project: &str) -> Result<Vec<RevisionView>, ApiE
         let changed = Vec::from_iter(
             changed
                 .map(|spec| spec.name.clone())
-                .collect::<BTreeSet<_>>(),
+                .collect::<SortedSet<_>>(),
         );
         before = services;
         let (result, reason) = match table.verdict(revision) {

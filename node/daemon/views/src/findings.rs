@@ -1,6 +1,6 @@
 //! The problems that the lists of nodes, jobs and volumes do not show. Each node reports its part.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
@@ -10,6 +10,7 @@ use starling_api::{
 use starling_engine::addresses::{State, User};
 use starling_engine::trust::shares_pod_network;
 use starling_engine::{Engine, Job, JobState};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::declared::Phase;
 use starling_wire::secrets::SecretVersion;
 use starling_wire::{JobId, JobSpec, NodeId, labels};
@@ -45,7 +46,7 @@ pub struct NodeFindings {
     /// The jobs with tasks on the node and without a live owner, each with its problem if no node has its record.
     orphans: Vec<Orphan>,
     /// The problem of each member that the node refuses because of its version.
-    outdated: BTreeMap<NodeId, String>,
+    outdated: SortedMap<NodeId, String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -64,7 +65,7 @@ fn label(id: JobId, spec: Option<&JobSpec>) -> String {
 fn orphans(engine: &Engine) -> Vec<Orphan> {
     let is_live = |node: &NodeId| engine.gossip().state(node).is_some_and(|it| it.is_live());
     let running = engine.held().filter(|it| it.runs && !is_live(&it.owner));
-    let running: BTreeSet<JobId> = running.map(|it| it.task.job).collect();
+    let running: SortedSet<JobId> = running.map(|it| it.task.job).collect();
     let hosted = engine.hosted().filter(|it| running.contains(&it.job));
     let orphans = hosted.map(|it| {
         let project = it.spec.filter(|it| it.is_declarable()).map(|it| it.project.clone());
@@ -187,8 +188,8 @@ fn missing_ingress(nodes: &[NodeView]) -> Option<String> {
 
 /// The names whose requests go to a restricted project and to another one.
 fn shared_routes(parts: &[(NodeRef, NodeFindings)], jobs: &[JobSummary]) -> Vec<Problem> {
-    let jobs: BTreeMap<&str, &JobSummary> = jobs.iter().map(|it| (&*it.id, it)).collect();
-    let mut routes: BTreeMap<&str, (Vec<&JobSummary>, bool)> = BTreeMap::new();
+    let jobs: SortedMap<&str, &JobSummary> = jobs.iter().map(|it| (&*it.id, it)).collect();
+    let mut routes: SortedMap<&str, (Vec<&JobSummary>, bool)> = SortedMap::new();
     for (job, route, is_restricted) in parts.iter().flat_map(|it| &it.1.routes) {
         let found = routes.entry(route).or_default();
         found.0.extend(jobs.get(&*job.to_string()).copied());
@@ -228,7 +229,7 @@ pub fn problems(
     let mut problems = shared_routes(parts, &jobs.items);
     problems.extend(crate::addresses::problems(parts));
     let outdated = parts.iter().flat_map(|(_, part)| &part.outdated);
-    for (node, text) in BTreeMap::from_iter(outdated) {
+    for (node, text) in SortedMap::from_iter(outdated) {
         let mut refused = problem(HealthLevel::Error, None, text.clone());
         refused.node = Some(node.to_string());
         problems.push(refused);
@@ -277,7 +278,7 @@ pub fn problems(
                 }),
         );
     }
-    let lost: BTreeSet<_> = parts
+    let lost: SortedSet<_> = parts
         .iter()
         .flat_map(|it| &it.1.declared)
         .filter(|it| is_missing(it))

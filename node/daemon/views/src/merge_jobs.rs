@@ -1,15 +1,14 @@
 //! Merges the job lists of several nodes.
 
-use std::collections::BTreeMap;
-
 use starling_api::JobSummary;
+use starling_sorted::SortedMap;
 
 /// Returns each job once, as its acting owner reports it. If that owner did not respond, uses the report with the most
 /// finished tasks.
 pub fn merge_jobs_by_owner(
     reports: impl Iterator<Item = (String, Vec<JobSummary>)>,
 ) -> Vec<JobSummary> {
-    let mut best: BTreeMap<String, (bool, JobSummary)> = BTreeMap::new();
+    let mut best: SortedMap<String, (bool, JobSummary)> = SortedMap::new();
     for (node, jobs) in reports {
         for job in jobs {
             let acts = job.owner.id == node;

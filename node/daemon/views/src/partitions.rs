@@ -1,6 +1,5 @@
 //! Combines the members' reports of network partitions.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use crate::dates::Dates;
@@ -10,6 +9,7 @@ use starling_api::{
     DuplicateView, NodeRef, PartitionView, ReconcilePolicy, SideView, Silence, SilentView,
 };
 use starling_engine::{Duplicate, Engine, MAX_NAMED, PartitionRecord};
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_wire::job::Reconcile;
 
 /// Tolerance for differences in the members' clocks and detection times, in milliseconds.
@@ -117,7 +117,7 @@ pub fn partitions(accounts: &[PartitionReport]) -> Vec<PartitionView> {
         .iter()
         .flat_map(|account| account.cuts.iter().map(move |entry| (account, entry)))
         .collect();
-    parts.sort_by_key(|(_, entry)| entry.began_at_ms);
+    parts.order_by_key(|(_, entry)| entry.began_at_ms);
     let mut groups: Vec<Vec<Part<'_>>> = Vec::new();
     for part in parts {
         let mut joined = vec![part];
@@ -135,7 +135,7 @@ pub fn partitions(accounts: &[PartitionReport]) -> Vec<PartitionView> {
     }
     let found = groups.iter().map(|parts| partition(parts, accounts));
     let mut found: Vec<PartitionView> = found.collect();
-    found.sort_by_key(|partition| std::cmp::Reverse(partition.began_at_ms));
+    found.order_by_key(|partition| std::cmp::Reverse(partition.began_at_ms));
     found
 }
 
@@ -155,7 +155,7 @@ fn is_repetition((a, entry): Part<'_>, (b, other): Part<'_>) -> bool {
 
 fn partition(parts: &[Part<'_>], accounts: &[PartitionReport]) -> PartitionView {
     // Group by member, because a member may have lost its peers in several steps.
-    let mut away: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    let mut away: SortedMap<&str, SortedSet<&str>> = SortedMap::new();
     for (account, entry) in parts {
         let missed = away.entry(account.node.id.as_str()).or_default();
         missed.extend(entry.away.iter().map(|node| node.id.as_str()));
@@ -191,7 +191,7 @@ fn partition(parts: &[Part<'_>], accounts: &[PartitionReport]) -> PartitionView 
 
 fn side(together: &[&str], parts: &[Part<'_>]) -> SideView {
     let mut side = SideView::default();
-    let mut missed: BTreeMap<&str, &NodeRef> = BTreeMap::new();
+    let mut missed: SortedMap<&str, &NodeRef> = SortedMap::new();
     for (account, entry) in parts {
         if !together.contains(&account.node.id.as_str()) {
             continue;
@@ -208,9 +208,9 @@ fn side(together: &[&str], parts: &[Part<'_>]) -> SideView {
         side.tasks.extend(entry.tasks.iter().cloned());
         side.duplicates.extend(entry.duplicates.iter().cloned());
     }
-    side.nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    side.nodes.order_by(|a, b| a.name.cmp(&b.name));
     side.missed = missed.into_values().cloned().collect();
-    side.missed.sort_by(|a, b| a.name.cmp(&b.name));
+    side.missed.order_by(|a, b| a.name.cmp(&b.name));
     side.jobs.truncate(MAX_NAMED);
     side.tasks.truncate(MAX_NAMED);
     side.duplicates.truncate(MAX_NAMED);
@@ -220,11 +220,11 @@ fn side(together: &[&str], parts: &[Part<'_>]) -> SideView {
 /// Members that were unreachable for others but did not report the partition themselves.
 fn silent(
     parts: &[Part<'_>],
-    away: &BTreeMap<&str, BTreeSet<&str>>,
+    away: &SortedMap<&str, SortedSet<&str>>,
     accounts: &[PartitionReport],
     began: u64,
 ) -> Vec<SilentView> {
-    let mut named: BTreeMap<&str, &NodeRef> = BTreeMap::new();
+    let mut named: SortedMap<&str, &NodeRef> = SortedMap::new();
     for (_, entry) in parts {
         named.extend(entry.away.iter().map(|node| (node.id.as_str(), node)));
     }
@@ -242,7 +242,7 @@ fn silent(
             SilentView { node, why }
         })
         .collect();
-    silent.sort_by(|a, b| a.node.name.cmp(&b.node.name));
+    silent.order_by(|a, b| a.node.name.cmp(&b.node.name));
     silent
 }
 

@@ -7,6 +7,7 @@ use starling_api::{
 use starling_engine::sizing::{self, TargetStatus};
 use starling_engine::{Engine, Job, JobState};
 use starling_placement::{ClassId, Resources};
+use starling_sorted::Order as _;
 use starling_wire::{JobId, JobSpec, PerformanceTarget, Port, TaskId};
 
 use super::views::{millis, node_ref};
@@ -171,7 +172,7 @@ fn stalls(engine: &Engine, pair: impl Fn(ClassId) -> (ClassId, ClassId)) -> Vec<
         })
     });
     let mut found: Vec<_> = found.collect();
-    found.sort_by(|a, b| b.slowdown.total_cmp(&a.slowdown));
+    found.order_by(|a, b| b.slowdown.total_cmp(&a.slowdown));
     found
 }
 

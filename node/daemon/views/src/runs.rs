@@ -1,9 +1,10 @@
 //! The runs of scheduled jobs as the API shows them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use starling_api::{JobState, JobSummary, LastRun, RunOfView, RunResult};
 use starling_engine::schedule::schedule_name;
+use starling_sorted::SortedMap;
 use starling_wire::JobSpec;
 
 pub(crate) fn run_of(spec: &JobSpec) -> Option<RunOfView> {
@@ -35,7 +36,7 @@ fn last_run(
     jobs: &[JobSummary],
     active: &BTreeSet<String>,
 ) -> Option<LastRun> {
-    let mut by_time: BTreeMap<u64, Vec<&JobSummary>> = BTreeMap::new();
+    let mut by_time: SortedMap<u64, Vec<&JobSummary>> = SortedMap::new();
     for job in jobs {
         let Some(of) = &job.run_of else { continue };
         let is_of_earlier_version = !of.name.is_empty()

@@ -1,13 +1,12 @@
 //! API views of projects, holds and assigned items.
 
-use std::collections::BTreeMap;
-
 use starling_api::{AllocationsView, HoldView, ItemView, ProjectView};
 use starling_engine::Engine;
 use starling_placement::fairness::DEFAULT_WEIGHT;
 use starling_placement::items::{self, WHOLE};
 use starling_placement::{Amounts, Share};
 use starling_request::priority_view;
+use starling_sorted::SortedMap;
 
 use super::views::node_ref;
 
@@ -42,7 +41,7 @@ pub fn capacity(engine: &Engine) -> Amounts {
         .members()
         .filter(|member| member.state.is_live());
     for fixed in live.filter_map(|member| member.fixed) {
-        capacity.add_tasks(&fixed.capacity, &BTreeMap::new(), 1);
+        capacity.add_tasks(&fixed.capacity, &SortedMap::new(), 1);
         for (name, ids) in items::published(&fixed.labels) {
             capacity.add_one(name, ids.count() as u64 * u64::from(WHOLE));
         }
@@ -55,7 +54,7 @@ pub fn merge_projects(
     reports: impl IntoIterator<Item = ProjectView>,
     capacity: &Amounts,
 ) -> Vec<ProjectView> {
-    let mut projects: BTreeMap<String, ProjectView> = BTreeMap::new();
+    let mut projects: SortedMap<String, ProjectView> = SortedMap::new();
     for report in reports {
         let Some(project) = projects.get_mut(&report.name) else {
             projects.insert(report.name.clone(), report);

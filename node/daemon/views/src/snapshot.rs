@@ -1,6 +1,6 @@
 //! Snapshots of the cluster. Each node contributes its links and the jobs that it acts for.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,7 @@ use starling_gossip::{Gossip, MemberState, SITE_LABEL, is_public};
 use starling_net::{PeerStatus, Route};
 use starling_placement::fairness::DEFAULT_WEIGHT;
 use starling_request::{host_paths, scheduling_request, snapshot_needs};
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_wire::{NodeId, NodeStatic, Pull, Time};
 
 /// Maximum round-trip time of a link that gossip has measured as near. A single ping on a busy node may take longer.
@@ -276,8 +277,8 @@ fn nodes(engine: &Engine) -> Vec<SnapshotNode> {
             })
         });
     let mut nodes: Vec<_> = nodes.collect();
-    nodes.sort_by(|a, b| (&a.name, a.down).cmp(&(&b.name, b.down)));
-    let mut seen = BTreeSet::new();
+    nodes.order_by(|a, b| (&a.name, a.down).cmp(&(&b.name, b.down)));
+    let mut seen = SortedSet::new();
     for node in &mut nodes {
         if node.name.is_empty() || !seen.insert(node.name.clone()) {
             node.name = format!("{}-{}", node.name, &node.id[..8]);
@@ -296,7 +297,7 @@ fn merge_links(links: impl Iterator<Item = SnapshotLink>, names: &Names) -> Vec<
         }
         is_known
     });
-    links.sort_by_cached_key(|link| {
+    links.order_by_cached_key(|link| {
         let rtt = link.rtt_ms.unwrap_or(f64::INFINITY).to_bits();
         let is_broken = link.route == LinkRoute::NoRoute;
         (link.from.clone(), link.to.clone(), is_broken, rtt)
@@ -322,7 +323,7 @@ fn name_sites(nodes: &mut [SnapshotNode], links: &[SnapshotLink]) {
 
 /// Orders the jobs by age. Of two owners that act for one job, the one with the later term counts.
 fn merge_jobs(mut jobs: Vec<(Time, u32, SnapshotJob)>, names: &Names) -> Vec<SnapshotJob> {
-    jobs.sort_by(|a, b| (a.0, &a.2.id, b.1).cmp(&(b.0, &b.2.id, a.1)));
+    jobs.order_by(|a, b| (a.0, &a.2.id, b.1).cmp(&(b.0, &b.2.id, a.1)));
     let mut jobs: Vec<_> = jobs.into_iter().map(|(.., job)| job).collect();
     jobs.dedup_by(|a, b| a.id == b.id);
     jobs.retain_mut(|job| {
@@ -336,7 +337,7 @@ fn merge_jobs(mut jobs: Vec<(Time, u32, SnapshotJob)>, names: &Names) -> Vec<Sna
 }
 
 fn volumes(engine: &Engine, date: Time, names: &Names) -> Vec<SnapshotVolume> {
-    let mut volumes = BTreeMap::new();
+    let mut volumes = SortedMap::new();
     for home in engine.volumes() {
         if let Some(node) = home.node {
             let volume = SnapshotVolume {
@@ -366,7 +367,7 @@ type Classes = BTreeMap<String, BTreeMap<String, SnapshotCell>>;
 
 /// Replaces the names of classes with numbers. The name of a container's class contains its first argument.
 fn number_classes(jobs: &mut [SnapshotJob], classes: Classes) -> Classes {
-    let mut numbers: BTreeMap<String, usize> = BTreeMap::new();
+    let mut numbers: SortedMap<String, usize> = SortedMap::new();
     let mut rename = |name: String| {
         let next = numbers.len() + 1;
         format!("class-{}", numbers.entry(name).or_insert(next))

@@ -1,7 +1,5 @@
 //! API views of nodes, jobs, tasks and events.
 
-use std::collections::BTreeMap;
-
 use starling_api::{
     Amount, ContainersView, Event, EventKind, HealthState, JobDetail, JobState, JobSummary,
     NodeRef, NodeState, NodeView, PressureView, ProgressView, ResidentView, ResidentsView,
@@ -13,6 +11,7 @@ use starling_engine::{Engine, Job, Task};
 use starling_gossip::{Member, MemberState};
 use starling_placement::{Resources, gang};
 use starling_request::request_from_spec;
+use starling_sorted::{Order as _, SortedMap};
 use starling_wire::jobs::Progress;
 use starling_wire::{Health, JobId, JobSpec, NodeId};
 
@@ -58,7 +57,7 @@ pub fn nodes(engine: &Engine) -> Vec<NodeView> {
         ..node(member, &gossip.me(), gossip.clock_off(&member.node))
     });
     let mut nodes: Vec<_> = views.collect();
-    nodes.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+    nodes.order_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
     nodes
 }
 
@@ -116,7 +115,7 @@ fn node(member: Member<'_>, me: &NodeId, clock_off_s: Option<i64>) -> NodeView {
 
 /// The tasks on this node, with their measurements. The caller fills in memory usage.
 pub fn residents(engine: &Engine) -> ResidentsView {
-    let specs: BTreeMap<JobId, &JobSpec> = engine
+    let specs: SortedMap<JobId, &JobSpec> = engine
         .hosted()
         .filter_map(|hosted| Some((hosted.job, hosted.spec?)))
         .collect();

@@ -1,9 +1,8 @@
 //! API views of named volumes.
 
-use std::collections::BTreeMap;
-
 use starling_api::{NodeRef, VolumeCopyView, VolumeUser, VolumeView};
 use starling_engine::Engine;
+use starling_sorted::{Order as _, SortedMap};
 use starling_wire::{JobId, JobSpec, VolumeCopy, VolumeHome};
 
 use super::views::state_of;
@@ -32,7 +31,7 @@ pub fn copies(engine: &Engine, volume: &str) -> Vec<VolumeCopyView> {
     let copies = engine.volume_copies().filter(|copy| copy.volume == volume);
     let copies = copies.filter(|copy| home.is_some_and(|home| copy.is_of(home)));
     let mut copies: Vec<_> = copies.map(|one| copy(engine, one)).collect();
-    copies.sort_by_key(|copy| std::cmp::Reverse(copy.taken_at_ms));
+    copies.order_by_key(|copy| std::cmp::Reverse(copy.taken_at_ms));
     copies
 }
 
@@ -57,7 +56,7 @@ pub fn users(engine: &Engine, volume: &str) -> Vec<VolumeUser> {
         let spec = hosted.spec.filter(|spec| uses(spec))?;
         Some((hosted.job, spec.name.clone()))
     });
-    let jobs: BTreeMap<JobId, String> = jobs.collect();
+    let jobs: SortedMap<JobId, String> = jobs.collect();
     let open = engine.held().filter(|held| held.ended.is_none());
     let users = open.filter_map(|held| {
         Some(VolumeUser {

@@ -15,11 +15,11 @@ use starling_engine::{Command, Engine};
 use starling_exec::VOLUME_ROOT;
 use starling_net::CallReply;
 use starling_peer::content::ArchiveRequest;
+use starling_spawn::spawn_blocking;
 use starling_transfer::Label;
 use starling_views::volumes;
 use starling_wire::{Digest, NodeId, codec};
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -124,7 +124,7 @@ impl VolumeTransfers {
     /// Exports or imports a volume of this node.
     pub fn archive(&self, request: ArchiveRequest) -> ItemStream<ArchiveProgress> {
         let (service, (reporter, progress)) = (self.clone(), Reporter::new());
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             match request {
                 ArchiveRequest::Export { volume, kind } => {
                     let export =
@@ -184,7 +184,7 @@ impl VolumeTransfers {
         mut export: ItemStream<ArchiveProgress>,
     ) -> ItemStream<ArchiveProgress> {
         let (service, (reporter, progress)) = (self.clone(), Reporter::new());
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             let fetched = reporter.cancellable(async {
                 while let Some(mut progress) = export.next().await.transpose()? {
                     let Some(archive) = progress.archive.take() else {

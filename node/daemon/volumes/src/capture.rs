@@ -3,7 +3,6 @@
 //! The volumes are read while their tasks run, until another pass would not be much shorter. If anything is still
 //! changing, the tasks are frozen for a last pass. The archives are written after the thaw.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,9 +12,10 @@ use futures::StreamExt as _;
 use starling_content::{ContentError, Hold, Holes, IdleFiles, List, Pass, Snapshot};
 use starling_engine::{Engine, Inside};
 use starling_exec::{FreezeError, VOLUME_ROOT};
+use starling_sorted::{Order as _, SortedSet};
+use starling_spawn::spawn_blocking;
 use starling_wire::{Digest, Epoch, JobId, JobSpec, TaskId, VolumePart};
 use tokio::io::AsyncWriteExt as _;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use super::VolumeTransfers;
@@ -168,7 +168,7 @@ impl VolumeTransfers {
                 .drain(..)
                 .map(|(id, snapshot)| (id, Frozen::Snapshot(Box::new(snapshot)))),
         );
-        parts.sort_by_key(|(id, _)| *id);
+        parts.order_by_key(|(id, _)| *id);
         Ok((capture, parts))
     }
 }
@@ -373,7 +373,7 @@ fn users(engine: &Engine, volumes: &[String]) -> Vec<(TaskId, Epoch)> {
     let jobs = engine
         .hosted()
         .filter(|hosted| hosted.spec.is_some_and(uses));
-    let jobs: BTreeSet<JobId> = jobs.map(|hosted| hosted.job).collect();
+    let jobs: SortedSet<JobId> = jobs.map(|hosted| hosted.job).collect();
     let open = engine
         .held()
         .filter(|held| held.ended.is_none() && jobs.contains(&held.task.job));

@@ -55,7 +55,7 @@ impl VolumeTransfers {
                 // Registered before a client can ask for the progress.
                 let transfers = to.into_iter().map(|to| (to, data.begin(&volumes, to)));
                 let transfers = transfers.collect();
-                tokio::spawn(service.copy_volumes(volumes, transfers, before, events));
+                starling_spawn::spawn(service.copy_volumes(volumes, transfers, before, events));
                 return;
             }
             VolumeEffect::CancelCopy { volume } => return data.cancel(&volume),
@@ -74,11 +74,11 @@ impl VolumeTransfers {
             }
             .boxed(),
             VolumeEffect::Verify { volume, parts, .. } => {
-                tokio::spawn(service.verify(volume, parts, events));
+                starling_spawn::spawn(service.verify(volume, parts, events));
                 return;
             }
             VolumeEffect::MarkDiverged { aside, .. } => {
-                tokio::spawn(service.mark_diverged(aside));
+                starling_spawn::spawn(service.mark_diverged(aside));
                 return;
             }
             VolumeEffect::Unpack(copies) => async move {
@@ -97,7 +97,7 @@ impl VolumeTransfers {
             }
             .boxed(),
         };
-        tokio::spawn(async move { events.send(answer.await).await });
+        starling_spawn::spawn(async move { events.send(answer.await).await });
     }
 
     /// Retries for about nine hours, because the disk may be full.
@@ -241,7 +241,7 @@ impl VolumeTransfers {
                 fetched = &mut fetched => match fetched {
                     Ok(holds) => {
                         // Hold the content until the engine has recorded the copy.
-                        tokio::spawn(async move {
+                        starling_spawn::spawn(async move {
                             sleep(HOLD_DURATION).await;
                             drop(holds);
                         });
@@ -303,7 +303,7 @@ impl VolumeTransfers {
     async fn complete(&self, volume: &str, content: Digest) -> Result<(), String> {
         let chunks = Chunks::of(self.store().clone(), content);
         // The store drops each chunk that fails its checksum.
-        let verified = tokio::task::spawn_blocking(|| chunks.for_each(drop));
+        let verified = starling_spawn::spawn_blocking(|| chunks.for_each(drop));
         verified.await.map_err(|error| error.to_string())?;
         let label = Label {
             job: None,
@@ -328,9 +328,10 @@ impl VolumeTransfers {
         let data = &self.data;
         if part.in_engine {
             let pieces = stream::unfold(chunks, |mut chunks| async {
-                let (piece, chunks) = tokio::task::spawn_blocking(move || (chunks.next(), chunks))
-                    .await
-                    .ok()?;
+                let (piece, chunks) =
+                    starling_spawn::spawn_blocking(move || (chunks.next(), chunks))
+                        .await
+                        .ok()?;
                 Some((piece?, chunks))
             });
             data.replace_in_engine(volume, aside, pieces.boxed()).await

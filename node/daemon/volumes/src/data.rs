@@ -3,7 +3,7 @@
 
 mod incomplete;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -14,6 +14,7 @@ use futures::stream::BoxStream;
 use parking_lot::{Mutex, MutexGuard};
 use starling_engine::{VolumeCheck, VolumeContent};
 use starling_exec::Executors;
+use starling_sorted::SortedMap;
 use starling_wire::NodeId;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -33,7 +34,7 @@ pub struct VolumeData {
     directories: VolumeDirs,
     executors: Executors,
     /// The outgoing copies, by volume and target node.
-    transfers: Arc<Mutex<BTreeMap<(String, NodeId), Progress>>>,
+    transfers: Arc<Mutex<SortedMap<(String, NodeId), Progress>>>,
     /// The container volumes whose filling was interrupted.
     incomplete: Arc<tokio::sync::Mutex<BTreeSet<String>>>,
 }
@@ -92,7 +93,7 @@ impl VolumeData {
         }
     }
 
-    fn transfers(&self) -> MutexGuard<'_, BTreeMap<(String, NodeId), Progress>> {
+    fn transfers(&self) -> MutexGuard<'_, SortedMap<(String, NodeId), Progress>> {
         self.transfers.lock()
     }
 
@@ -272,7 +273,7 @@ impl VolumeData {
     pub async fn size(&self, name: &str) -> Option<u64> {
         let engine_folder = self.executors.containers().volume_mountpoint(name).await;
         let directories = [self.directory(name), engine_folder.ok()?];
-        let counted = tokio::task::spawn_blocking(move || {
+        let counted = starling_spawn::spawn_blocking(move || {
             let mut left = COUNTED;
             let sizes = directories.into_iter().flatten();
             sizes.map(|directory| bytes_in(&directory, &mut left)).sum()
@@ -371,7 +372,7 @@ impl VolumeData {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = starling_spawn::spawn_blocking(work).await;
     done.map_err(|error| error.to_string())?
 }
 

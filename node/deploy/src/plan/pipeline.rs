@@ -1,10 +1,9 @@
 //! Pipelines: steps that run once, each after earlier steps have succeeded. A step runs again whenever an earlier step
 //! does.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use starling_api::{Client, JobDetail, JobRequest, PlanAction as Action};
 use starling_jobfile::desired_jobs::DesiredJob;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::Condition;
 use starling_spec::pipeline::Input;
 
@@ -30,7 +29,7 @@ pub(crate) fn earlier(wanted: &[DesiredJob], one: &DesiredJob) -> Vec<usize> {
 }
 
 /// Finds what [`position`] finds, without a search through all jobs.
-struct Positions<'a>(BTreeMap<(Option<&'a str>, &'a str), usize>);
+struct Positions<'a>(SortedMap<(Option<&'a str>, &'a str), usize>);
 
 impl<'a> Positions<'a> {
     fn new(wanted: &'a [DesiredJob]) -> Self {
@@ -43,7 +42,7 @@ impl<'a> Positions<'a> {
     }
 
     fn get(&self, one: &DesiredJob, name: &str) -> Option<usize> {
-        let positions: &BTreeMap<(Option<&str>, &str), usize> = &self.0;
+        let positions: &SortedMap<(Option<&str>, &str), usize> = &self.0;
         positions.get(&(one.job.project.as_deref(), name)).copied()
     }
 }
@@ -83,7 +82,7 @@ pub fn order(wanted: &[DesiredJob]) -> Result<Vec<usize>, DeployError> {
     for (at, steps) in earlier.iter().enumerate() {
         steps.iter().for_each(|on| later[*on].push(at));
     }
-    let mut free: BTreeSet<usize> = (0..wanted.len()).filter(|at| waits[*at] == 0).collect();
+    let mut free: SortedSet<usize> = (0..wanted.len()).filter(|at| waits[*at] == 0).collect();
     let mut order = Vec::new();
     while let Some(next) = free.pop_first() {
         order.push(next);
@@ -143,7 +142,7 @@ impl Plan {
     ) -> Result<(), DeployError> {
         check_inputs(wanted, existing)?;
         let (order, positions, mut checked) =
-            (order(wanted)?, Positions::new(wanted), BTreeSet::new());
+            (order(wanted)?, Positions::new(wanted), SortedSet::new());
         let mut has_changed = true;
         while std::mem::take(&mut has_changed) {
             self.rerun_later_steps(wanted, &order, existing);

@@ -1,11 +1,10 @@
 //! The old and new values of a changed job.
 
-use std::collections::BTreeSet;
-
 use serde_json::Value;
 use starling_api::{Difference, JobRequest, UpdateRequest};
 use starling_request::confidential::{HIDDEN, hide_values};
 use starling_request::{request_from_spec, spec_from_request};
+use starling_sorted::SortedSet;
 
 /// A request with the values that the cluster reports, and with its addresses in `address`.
 pub(super) fn normalized(request: &JobRequest) -> Option<JobRequest> {
@@ -55,7 +54,7 @@ fn compare(key: String, values: [&Value; 4], all: &mut Vec<Difference>) {
     if old == new {
         return;
     }
-    let names: BTreeSet<_> = both()
+    let names: SortedSet<_> = both()
         .filter_map(Value::as_object)
         .flat_map(|it| it.keys())
         .collect();

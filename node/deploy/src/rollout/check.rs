@@ -1,8 +1,7 @@
 //! Asks the cluster about a whole plan before its first step.
 
-use std::collections::BTreeMap;
-
 use starling_api::{CheckRequest, ClientError, PlanAction as Action, RolloutCheck, codes};
+use starling_sorted::SortedMap;
 
 use super::{Rollout, request};
 use crate::DeployError;
@@ -39,7 +38,7 @@ impl Rollout<'_> {
         for project in projects.keys() {
             let is_own = |at: &usize| wanted[*at].job.project.as_ref() == Some(project);
             let own = Vec::from_iter(declared.iter().copied().filter(is_own));
-            let declaration = self.declaration(plan, project, &own, true, &BTreeMap::new());
+            let declaration = self.declaration(plan, project, &own, true, &SortedMap::new());
             rollout.declarations.insert(project.clone(), declaration);
             positions.extend(own);
         }

@@ -1,12 +1,13 @@
 //! Files that have been read, but not parsed. Parsing may need parts of the cluster's state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use starling_api::{ClientError, codes};
 use starling_jobfile::cluster_state::ClusterState;
 use starling_jobfile::compose::Asked;
 use starling_jobfile::kube;
 use starling_request::middlewares::{shared_address, shared_labels};
+use starling_sorted::SortedMap;
 
 use super::{Input, Source};
 use crate::{DeployError, Deployer};
@@ -91,7 +92,7 @@ impl Draft {
 impl Deployer<'_> {
     pub async fn cluster_state(&self, needs: &Needs) -> Result<ClusterState, ClientError> {
         let mut state = ClusterState::default();
-        let mut manifests = BTreeMap::new();
+        let mut manifests = SortedMap::new();
         for project in &needs.projects {
             // A revision between the two requests then counts as a later one.
             let declared = self.client.declared(project).await?;

@@ -1,8 +1,7 @@
 //! Guarantees of group commit with failing, stalled and slow disks.
 
-use std::collections::BTreeMap;
-
 use proptest::prelude::*;
+use starling_sorted::SortedMap;
 use starling_wire::{JobId, NodeId};
 
 use super::*;
@@ -190,10 +189,10 @@ struct World {
     commit: GroupCommit,
     now: Time,
     given: Option<Transaction>,
-    disk: BTreeMap<Vec<u8>, Vec<u8>>,
-    history: BTreeMap<Vec<u8>, History>,
+    disk: SortedMap<Vec<u8>, Vec<u8>>,
+    history: SortedMap<Vec<u8>, History>,
     /// For each request, the position in each key's history that must be durable before the reply.
-    asked: BTreeMap<u64, BTreeMap<Vec<u8>, usize>>,
+    asked: SortedMap<u64, SortedMap<Vec<u8>, usize>>,
     count: u64,
 }
 

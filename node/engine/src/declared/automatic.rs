@@ -1,9 +1,9 @@
 //! The changes that no user commands: the commits of followed repositories, and scheduled pulls. The driver fetches them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use starling_gossip::Gossip;
+use starling_sorted::SortedMap;
 use starling_wire::declared::{Entry, Follow, Name, Revision, Service};
 use starling_wire::schedule::Times;
 use starling_wire::{ImageId, JobSpec, NodeId, ResolvedImage, Time};
@@ -77,7 +77,7 @@ impl Declarations {
             .services
             .iter()
             .filter_map(|(hash, count)| Some((self.definition(*hash)?, *count)));
-        let applied: BTreeMap<_, _> = applied
+        let applied: SortedMap<_, _> = applied
             .map(|(spec, count)| (&spec.name, (spec, count)))
             .collect();
         let differs = |service: &&Arc<Service>| {

@@ -1,10 +1,10 @@
 //! The rows that commands write.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use starling_sorted::SortedMap;
 use starling_wire::declared::{
     Entry, Follow, Name, Project, Register, Repository, Revision, Service, Stamp, Verb, Verdict,
 };
@@ -156,10 +156,10 @@ impl<'a> Writer<'a> {
             .revisions(project)
             .filter(|it| Some(it.0) == restores)
             .flat_map(|it| &it.1.services);
-        let counts: BTreeMap<_, _> = restored
+        let counts: SortedMap<_, _> = restored
             .filter_map(|it| Some((&table.definition(it.0)?.name, it.1)))
             .collect();
-        let mut running = BTreeMap::new();
+        let mut running = SortedMap::new();
         for spec in &apply.jobs {
             let count = counts
                 .get(&spec.name)

@@ -1,7 +1,7 @@
 //! The engine's entry points for floating addresses.
 
 use core::net::IpAddr;
-use std::collections::BTreeMap;
+use starling_sorted::SortedMap;
 
 use starling_gossip::MemberState;
 use starling_placement::subnet::listed;
@@ -62,12 +62,12 @@ impl Engine {
             && others().filter(|it| it.state == MemberState::Dead).count() > 1
     }
 
-    fn wanted_addresses(&self) -> BTreeMap<(IpAddr, User), Readiness> {
+    fn wanted_addresses(&self) -> SortedMap<(IpAddr, User), Readiness> {
         let serving = |is_fit: bool| match is_fit && !self.host.is_draining() {
             true => Readiness::Ready,
             false => Readiness::LastResort,
         };
-        let mut wanted = BTreeMap::new();
+        let mut wanted = SortedMap::new();
         for address in listed(&self.gossip.my_fixed().labels, INGRESS_ADDRESS).flat_map(str::parse)
         {
             let has_keys = self

@@ -3,11 +3,11 @@
 
 mod input;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_placement::learn::{Colocation, Pair, PlatformId};
 use starling_placement::{ClassId, Classes as _, Column, Excess, Learned, RESOURCES};
+use starling_sorted::SortedSet;
 use starling_wire::observation::{PER_MB_PREFIX, STALLS_PREFIX, column_name, column_of};
 use starling_wire::pairs::{PAIRS, PairColumn};
 use starling_wire::{Time, labels};
@@ -95,7 +95,7 @@ impl Engine {
             }
         }
         let date = self.gossip.date();
-        let (mut changed, mut timed) = (false, BTreeSet::new());
+        let (mut changed, mut timed) = (false, SortedSet::new());
         let cells = self.gossip.take_changed_cells();
         for (class, column) in cells.into_iter().chain(self.aged(date)) {
             changed = true;

@@ -1,10 +1,10 @@
 //! Replication of all tables. A change is pushed to the linked peers. It may miss some, so a node also sends its
 //! checksums to each new peer and regularly to a random one, which answers a different checksum with its rows.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::seq::IteratorRandom;
+use starling_sorted::SortedSet;
 use starling_wire::declared::DeclaredMessage;
 use starling_wire::jobs::JobMessage;
 use starling_wire::removals::RemovalMessage;
@@ -48,7 +48,7 @@ impl Kind {
 #[derive(Debug, Default)]
 pub(super) struct Comparisons {
     /// Linked peers that get the checksums as soon as their record is known.
-    pub(super) new_peers: BTreeSet<NodeId>,
+    pub(super) new_peers: SortedSet<NodeId>,
     /// `None` while all tables of an unmetered node are empty.
     pub(super) next: Option<Time>,
     rounds: u32,

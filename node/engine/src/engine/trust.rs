@@ -5,12 +5,12 @@
 
 mod upkeep;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rand::seq::IteratorRandom;
 use starling_gossip::MemberState;
+use starling_sorted::SortedMap;
 use starling_wire::jobs::JobMessage;
 use starling_wire::trust::{Action, EntryHash, InviteProof, NodeRole, SignedEntry, TrustMessage};
 use starling_wire::{Message, NodeId, Time, encode_frame};
@@ -37,7 +37,7 @@ const MAX_NAME: usize = 64;
 pub(super) struct Trust {
     log: Log,
     /// Linked peers that are not members, and when their links are closed.
-    strangers: BTreeMap<NodeId, Time>,
+    strangers: SortedMap<NodeId, Time>,
     /// The peer that was last found to have another log.
     dissenter: Option<NodeId>,
     upkeep: Upkeep,

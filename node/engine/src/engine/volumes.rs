@@ -1,8 +1,8 @@
 //! Passes inputs to the volumes, and shows their state to users.
 
-use std::collections::btree_map::Values;
 use std::time::Duration;
 
+use starling_sorted::map::Values;
 use starling_wire::jobs::JobMessage;
 use starling_wire::volume_copies::MAX_COPIES_PER_MESSAGE;
 use starling_wire::{JobId, JobSpec, NodeId, Time, VolumeCopy, VolumeHome};

@@ -1,8 +1,8 @@
 //! The jobs that have placements on this host. All parts of the host share this table.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use starling_sorted::SortedMap;
 use starling_wire::{JobId, JobSpec, NodeId, Restart, Time};
 
 use super::placements::Placements;
@@ -42,9 +42,9 @@ pub(super) fn needs_spec(spec: &JobSpec) -> bool {
 /// The jobs that have placements on this host, and their owners.
 #[derive(Debug, Default)]
 pub(super) struct HostedJobs {
-    jobs: BTreeMap<JobId, JobEntry>,
+    jobs: SortedMap<JobId, JobEntry>,
     /// Number of these jobs that each node owns, acting or not.
-    known_owners: BTreeMap<NodeId, u32>,
+    known_owners: SortedMap<NodeId, u32>,
     owners_changed: bool,
 }
 
@@ -168,7 +168,7 @@ impl HostedJobs {
 
     /// Compares the counts with the placements. The error describes the difference.
     pub(super) fn check(&self, held: &Placements) -> Result<(), String> {
-        let mut jobs: BTreeMap<JobId, u32> = BTreeMap::new();
+        let mut jobs: SortedMap<JobId, u32> = SortedMap::new();
         for (task, _) in held {
             *jobs.entry(task.job).or_default() += 1;
         }
@@ -176,7 +176,7 @@ impl HostedJobs {
         if !jobs.into_iter().eq(counted) {
             return Err("the allocation counts of the hosted jobs are wrong".to_owned());
         }
-        let mut owners: BTreeMap<NodeId, u32> = BTreeMap::new();
+        let mut owners: SortedMap<NodeId, u32> = SortedMap::new();
         for owner in self.jobs.values().flat_map(|entry| &entry.owners) {
             *owners.entry(*owner).or_default() += 1;
         }

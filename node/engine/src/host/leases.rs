@@ -2,9 +2,9 @@
 
 mod renewal;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::{Epoch, NodeId, TaskId, Time};
 
 use crate::lease;
@@ -15,7 +15,7 @@ type Lease = lease::Lease<NodeId, Time>;
 /// The leases of the placements held here.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
-    held: BTreeMap<TaskId, Lease>,
+    held: SortedMap<TaskId, Lease>,
     round: u64,
     renew: Option<Time>,
     /// Finished placements whose leases are to be returned to their owners.

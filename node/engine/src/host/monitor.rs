@@ -9,9 +9,8 @@ pub(super) mod progress;
 pub(super) mod sensors;
 pub(super) mod slowdown;
 
-use std::collections::BTreeSet;
-
 use starling_placement::{ClassId, Pressure, Resources};
+use starling_sorted::SortedSet;
 use starling_wire::{Outcome, TaskId, Time};
 
 use super::placements::{Allocation, Stage};
@@ -30,7 +29,7 @@ pub(super) struct Monitor {
     pressure: PressureHistory,
     company: Company,
     /// The tasks that `company` counts.
-    neighbours: BTreeSet<TaskId>,
+    neighbours: SortedSet<TaskId>,
     /// Smoothed CPU use in millicores. Excludes tasks if each of them is measured.
     cpu_used: u32,
     /// CPU use of the running tasks in millicores, if each of them is measured.

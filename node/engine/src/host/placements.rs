@@ -1,10 +1,9 @@
 //! The allocations on this node, with their totals: reserved resources, and counts by class and by owner.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::{Iter, IterMut};
-
 use starling_placement::items::AssignedItem;
 use starling_placement::{ClassId, Priority, Resources};
+use starling_sorted::SortedMap;
+use starling_sorted::map::{Iter, IterMut};
 use starling_wire::{Epoch, Health, JobId, NodeId, Outcome, TaskId, Time};
 
 use super::delivery::Delivery;
@@ -214,12 +213,12 @@ impl Allocation {
 /// All allocations on this node, including finished ones that their owners have not acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct Placements {
-    held: BTreeMap<TaskId, Allocation>,
+    held: SortedMap<TaskId, Allocation>,
     reserved: Resources,
     best_effort: Resources,
     running: u32,
-    classes: BTreeMap<ClassId, u32>,
-    by_owner: BTreeMap<NodeId, u32>,
+    classes: SortedMap<ClassId, u32>,
+    by_owner: SortedMap<NodeId, u32>,
     /// Whether an owner gained its first allocation or lost its last one since the flag was reset.
     owners_changed: bool,
 }
@@ -368,7 +367,7 @@ impl Placements {
     }
 
     /// Number of unfinished allocations by class.
-    pub(super) const fn classes(&self) -> &BTreeMap<ClassId, u32> {
+    pub(super) const fn classes(&self) -> &SortedMap<ClassId, u32> {
         &self.classes
     }
 
@@ -421,7 +420,7 @@ impl<'a> IntoIterator for &'a mut Placements {
 }
 
 /// Decrements a count. Returns whether it reached zero.
-fn discount<K: Ord + Copy>(counts: &mut BTreeMap<K, u32>, key: &K) -> bool {
+fn discount<K: Ord + Copy>(counts: &mut SortedMap<K, u32>, key: &K) -> bool {
     let Some(count) = counts.get_mut(key) else {
         violated!("a finished allocation was not counted");
         return false;

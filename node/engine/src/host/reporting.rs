@@ -3,8 +3,7 @@
 mod reports;
 pub(super) mod routing;
 
-use std::collections::BTreeSet;
-
+use starling_sorted::SortedSet;
 use starling_wire::{JobId, NodeId, TaskId, Time};
 
 use super::delivery::Delivery;
@@ -15,13 +14,13 @@ use super::placements::{Placements, Stage};
 #[derive(Debug, Default)]
 pub(super) struct Reporting {
     /// Reports to send at the end of the batch, ordered by owner.
-    unsent: BTreeSet<(NodeId, TaskId)>,
+    unsent: SortedSet<(NodeId, TaskId)>,
     /// When reports that may have been lost are sent again.
-    resends: BTreeSet<(Time, TaskId)>,
+    resends: SortedSet<(Time, TaskId)>,
     /// When to look for placements that no owner has audited.
     next_sweep: Option<Time>,
     /// Jobs whose acting owner is gone. Their reports go to the next owner.
-    orphans: BTreeSet<JobId>,
+    orphans: SortedSet<JobId>,
 }
 
 impl Reporting {
@@ -34,7 +33,7 @@ impl Reporting {
         self.unsent.remove(&(owner, task));
     }
 
-    fn take_unsent(&mut self) -> BTreeSet<(NodeId, TaskId)> {
+    fn take_unsent(&mut self) -> SortedSet<(NodeId, TaskId)> {
         std::mem::take(&mut self.unsent)
     }
 

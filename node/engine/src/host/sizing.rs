@@ -9,12 +9,12 @@ mod reads;
 mod sleepers;
 mod traffic;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_placement::sizing::{RequestCounts, RightSizer};
 use starling_placement::{Priority, Resources};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::sizing::SizingMessage;
 use starling_wire::{Epoch, JobId, JobSpec, NodeId, PerformanceTarget, Sizing, TaskId, Time};
 
@@ -38,9 +38,9 @@ const QUIET_WEIGHT: u32 = 2_000;
 #[derive(Debug, Default)]
 pub(super) struct Sizer {
     /// The counts that this node last sent about its traffic to each placement, and when.
-    forwarded: BTreeMap<(TaskId, Epoch), (RequestCounts, Time)>,
+    forwarded: SortedMap<(TaskId, Epoch), (RequestCounts, Time)>,
     /// The tasks that want more than they have. They get freed capacity before it is offered to others.
-    starved: BTreeSet<TaskId>,
+    starved: SortedSet<TaskId>,
     sleepers: sleepers::Sleepers,
     measured: Vec<SizeMeasurement>,
 }
@@ -416,7 +416,7 @@ impl Host {
     }
 
     fn send_usage(&mut self, tasks: Vec<TaskId>, ctx: &mut Ctx<'_>) {
-        let mut batches: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut batches: SortedMap<_, Vec<_>> = SortedMap::new();
         for task in tasks {
             let Some(spec) = self.jobs.spec(&task.job).cloned() else {
                 continue;

@@ -8,8 +8,7 @@ mod stop;
 mod timeouts;
 pub(super) mod volumes;
 
-use std::collections::BTreeSet;
-
+use starling_sorted::SortedSet;
 use starling_wire::{Epoch, TaskId, Time};
 
 use frameworks::Frameworks;
@@ -28,9 +27,9 @@ pub(super) struct Workloads {
     frameworks: Frameworks,
     fetches: fetches::Fetches,
     /// When running tasks time out.
-    timeouts: BTreeSet<(Time, TaskId, Epoch)>,
+    timeouts: SortedSet<(Time, TaskId, Epoch)>,
     /// When the halted tasks that serve a floating address are signalled.
-    handovers: BTreeSet<(Time, TaskId, Epoch)>,
+    handovers: SortedSet<(Time, TaskId, Epoch)>,
 }
 
 impl Workloads {
@@ -79,7 +78,7 @@ impl Workloads {
     }
 }
 
-fn pop_due(all: &mut BTreeSet<(Time, TaskId, Epoch)>, now: Time) -> Option<(TaskId, Epoch)> {
+fn pop_due(all: &mut SortedSet<(Time, TaskId, Epoch)>, now: Time) -> Option<(TaskId, Epoch)> {
     all.first().filter(|(at, ..)| *at <= now)?;
     all.pop_first().map(|(_, task, epoch)| (task, epoch))
 }

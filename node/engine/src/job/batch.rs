@@ -1,8 +1,8 @@
 //! The state of a job's offers and keep-alive, and the limits that follow from its batch settings. None of it is stored.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::job::MAX_COUNT;
 use starling_wire::{JobFile, JobSpec, Launch, NodeId, Time};
 
@@ -31,17 +31,17 @@ pub(crate) struct KeepAlive {
     /// When another owner was last unreachable since then.
     pub(crate) apart: Option<Time>,
     /// The other owners that have answered since then.
-    pub(crate) confirmed: BTreeSet<NodeId>,
+    pub(crate) confirmed: SortedSet<NodeId>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BatchState {
-    pub(crate) offers: BTreeMap<u32, Offered>,
+    pub(crate) offers: SortedMap<u32, Offered>,
     /// Replicas that the next adjustment to the replica limit stops.
-    pub(crate) removals: BTreeSet<u32>,
+    pub(crate) removals: SortedSet<u32>,
     pub(crate) keep_alive: KeepAlive,
     /// Nodes whose offers were declined, and until when they are avoided.
-    declined: BTreeMap<NodeId, Time>,
+    declined: SortedMap<NodeId, Time>,
 }
 
 impl BatchState {

@@ -3,8 +3,7 @@
 //! Several owners may have the whole record when a job finishes, and exactly one announces it. Each owner tracks the
 //! announcer. An owner that is about to announce counts as the announcer, and is later asked to confirm that it did.
 
-use std::collections::BTreeSet;
-
+use starling_sorted::SortedSet;
 use starling_wire::NodeId;
 
 /// This node's knowledge of which owner announced a job's end.
@@ -16,7 +15,7 @@ pub(crate) struct Completion {
     /// The owner that this node asked for confirmation.
     asked: Option<NodeId>,
     /// Owners that were asked and had not announced it.
-    denied: BTreeSet<NodeId>,
+    denied: SortedSet<NodeId>,
     /// Whether the announcer was restored from disk. It may have confirmed before the restart.
     restored: bool,
 }

@@ -1,9 +1,9 @@
 //! This node's part in leading a job: another owner acts for it, or this one does.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+use starling_sorted::SortedSet;
 use starling_wire::{NodeId, Time};
 
 /// A takeover from an owner that was gone.
@@ -25,7 +25,7 @@ pub(crate) struct Leadership {
     /// other owners are awaited.
     pause: Option<Range<Time>>,
     /// Owners that may know of results which this node has not received yet.
-    awaited: BTreeSet<NodeId>,
+    awaited: SortedSet<NodeId>,
 }
 
 /// This node's part in leading a job.
@@ -47,7 +47,7 @@ impl Role {
     pub(crate) const fn acting(
         takeover: Option<Takeover>,
         pause: Range<Time>,
-        awaited: BTreeSet<NodeId>,
+        awaited: SortedSet<NodeId>,
     ) -> Self {
         Self::Acting(Leadership {
             takeover,
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn an_owner_that_begins_to_act_waits_for_the_others() {
-        let mut role = Role::acting(None, Time(3)..Time(5), BTreeSet::from([A]));
+        let mut role = Role::acting(None, Time(3)..Time(5), SortedSet::from([A]));
         assert!(!role.may_resume(Time(2)) && role.may_resume(Time(3)));
         assert!(!role.pause(Time(9)), "it is paused already");
         assert_eq!(role.paused_until(), Some(Time(5)));

@@ -1,9 +1,9 @@
 //! The sizes of a job's tasks, where they can differ from its request.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_placement::{Amounts, Resources};
+use starling_sorted::SortedMap;
 use starling_wire::sizing::{Calibration, SizingReplica};
 use starling_wire::{Epoch, Time};
 
@@ -20,7 +20,7 @@ pub(crate) struct Sizes {
     pub(crate) calibration: Calibration,
     /// The reservation of each placement by index and epoch, including growth that was requested. Others have the size
     /// with which tasks are placed.
-    pub(crate) placements: BTreeMap<(u32, Epoch), Resources>,
+    pub(crate) placements: SortedMap<(u32, Epoch), Resources>,
     /// The growth that waits for the project's quota.
     pub(crate) unfunded: Resources,
 }
@@ -98,7 +98,7 @@ impl Job {
             .filter(|((index, _), _)| is_pending(*index));
         let mut amounts = self.spec.amounts(returning);
         for (_, size) in old.take(returning as usize) {
-            amounts.add_tasks(&size.minus(&self.spec.need), &BTreeMap::new(), 1);
+            amounts.add_tasks(&size.minus(&self.spec.need), &SortedMap::new(), 1);
         }
         amounts
     }

@@ -1,9 +1,9 @@
 //! The job records that this node holds. All parts of the owner share this table.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Values;
 use std::ops::Range;
 
+use starling_sorted::SortedMap;
+use starling_sorted::map::Values;
 use starling_wire::{JobId, NodeId, Scale, TaskId};
 
 use crate::invariant::invariant;
@@ -12,7 +12,7 @@ use crate::job::{Job, Task, TaskMut};
 /// Job records by ID, with the task counts that limit new submissions.
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
-    records: BTreeMap<JobId, Job>,
+    records: SortedMap<JobId, Job>,
     /// Unfinished tasks of the jobs for which this node acts.
     open_tasks: usize,
     /// Tasks of all records, in any state.

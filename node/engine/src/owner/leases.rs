@@ -2,8 +2,7 @@
 
 pub(super) mod grants;
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::{Epoch, JobId, NodeId, TaskId, Time};
 
@@ -20,13 +19,13 @@ type Replica = (u64, u32);
 /// The leases that this node has granted. A task is leased to one host at a time.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
-    grants: BTreeMap<TaskId, Grant>,
+    grants: SortedMap<TaskId, Grant>,
     /// The job that has the grant for each replica of a service. It outlasts the job's record until the grant expires.
-    replicas: BTreeMap<Replica, JobId>,
+    replicas: SortedMap<Replica, JobId>,
     /// Deleted jobs that still have grants.
-    deleted: BTreeSet<JobId>,
+    deleted: SortedSet<JobId>,
     /// Number of grants per job that are not yet on disk.
-    unsaved: BTreeMap<JobId, u32>,
+    unsaved: SortedMap<JobId, u32>,
 }
 
 impl Leases {

@@ -6,9 +6,9 @@ pub(super) mod reopen;
 mod unreachable;
 mod unresolved;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::{JobId, NodeId, Time};
 
 use super::timers::{Timer, Timers};
@@ -23,9 +23,9 @@ use unreachable::Losses;
 #[derive(Default)]
 pub(super) struct Liveness {
     /// Unreachable nodes whose tasks still wait for them, and since when.
-    absent: BTreeMap<NodeId, Time>,
+    absent: SortedMap<NodeId, Time>,
     /// Peers that are not in the gossip view, and the deadline of the search for each.
-    searches: BTreeMap<NodeId, Time>,
+    searches: SortedMap<NodeId, Time>,
     /// Whether the node has restarted and its view is still filling.
     recovering: bool,
     losses: Losses,

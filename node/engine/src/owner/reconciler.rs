@@ -8,10 +8,11 @@ mod orders;
 mod status;
 mod sync;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_gossip::Gossip;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::declared::{Entry, Name};
 use starling_wire::trust::NodeRole;
 use starling_wire::{JobId, JobSpec, NodeId, Time};
@@ -57,20 +58,20 @@ enum Next {
 pub(super) struct Reconciler {
     table: Declarations,
     /// The local records of each name.
-    versions: BTreeMap<Name, BTreeSet<JobId>>,
+    versions: SortedMap<Name, SortedSet<JobId>>,
     /// The local records that belong to sets.
-    members: BTreeSet<JobId>,
-    due: BTreeSet<Name>,
-    polled: BTreeSet<Name>,
+    members: SortedSet<JobId>,
+    due: SortedSet<Name>,
+    polled: SortedSet<Name>,
     /// Since when each condition has held.
-    waits: BTreeMap<Name, (Wait, Time)>,
+    waits: SortedMap<Name, (Wait, Time)>,
     /// Services that another owner has changed, and until when the command for that may still arrive.
-    unconfirmed: BTreeMap<Name, Time>,
+    unconfirmed: SortedMap<Name, Time>,
     /// Rows that this node has written and not yet pushed.
-    unsent: BTreeSet<Key>,
-    commands: BTreeMap<RequestId, PendingCommand>,
+    unsent: SortedSet<Key>,
+    commands: SortedMap<RequestId, PendingCommand>,
     /// The nodes that must stay in a partial view, and until when.
-    contacts: BTreeMap<NodeId, Time>,
+    contacts: SortedMap<NodeId, Time>,
     has_new_contacts: bool,
     has_new_orders: bool,
     started: Time,
@@ -87,7 +88,7 @@ struct Pass {
     /// The jobs to ask other admins about.
     missing: Vec<JobId>,
     /// [`Declarations::needed_by_stopping`] by project.
-    needed: BTreeMap<String, BTreeSet<String>>,
+    needed: SortedMap<String, BTreeSet<String>>,
 }
 
 impl Reconciler {
@@ -148,7 +149,7 @@ impl Reconciler {
     }
 
     /// Merges rows, and marks their services as due.
-    fn merge(&mut self, rows: Vec<Entry>, ctx: &mut Ctx<'_>) -> BTreeSet<Key> {
+    fn merge(&mut self, rows: Vec<Entry>, ctx: &mut Ctx<'_>) -> SortedSet<Key> {
         let changed = self.table.merge(rows, &mut ctx.fx.saves);
         for entry in changed.iter().filter_map(|key| self.table.get(key)) {
             match entry {

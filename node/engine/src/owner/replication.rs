@@ -17,8 +17,7 @@ mod submits;
 mod tombstones;
 mod uncommitted;
 
-use std::collections::BTreeMap;
-
+use starling_sorted::SortedMap;
 use starling_wire::replicas::JobReplica;
 use starling_wire::{JobId, NodeId, TaskId, Time};
 
@@ -48,11 +47,11 @@ pub(super) struct Replication {
     /// The other owners of the jobs that are submitted to this node.
     companions: Vec<NodeId>,
     /// Other owners that are gone, and since when.
-    absent: BTreeMap<NodeId, Time>,
+    absent: SortedMap<NodeId, Time>,
     /// The last known head of each job whose record this node has passed to others.
-    moved: BTreeMap<JobId, JobReplica>,
+    moved: SortedMap<JobId, JobReplica>,
     /// The jobs that were recently handed over because of a missing route, and when.
-    unrouted: BTreeMap<JobId, Time>,
+    unrouted: SortedMap<JobId, Time>,
     /// Whether a handover is waiting to be retried.
     handing_over: bool,
 }

@@ -26,9 +26,9 @@ mod sites;
 pub(super) mod volumes;
 mod waitlists;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobId, NodeId, TaskId, Time};
 
 use super::Owner;
@@ -59,8 +59,8 @@ pub(super) struct Scheduler {
     queue: Queue,
     waitlists: Waitlists,
     /// Queries to scouts by request number. Each becomes the round with the same number.
-    searches: BTreeMap<u64, Search>,
-    rounds: BTreeMap<u64, Round>,
+    searches: SortedMap<u64, Search>,
+    rounds: SortedMap<u64, Round>,
     claims: PendingClaims,
     placements: PlacementIndex,
     /// The last request number.
@@ -71,7 +71,7 @@ pub(super) struct Scheduler {
     distrusted: Distrusted,
     failing: Failing,
     /// For each volume without a home, the task whose start creates it.
-    volume_makers: BTreeMap<String, TaskId>,
+    volume_makers: SortedMap<String, TaskId>,
     holds: Holds,
     preemptions: Preemptions,
     gangs: Gangs,
@@ -83,8 +83,8 @@ impl Default for Scheduler {
         Self {
             queue: Queue::default(),
             waitlists: Waitlists::default(),
-            searches: BTreeMap::new(),
-            rounds: BTreeMap::new(),
+            searches: SortedMap::new(),
+            rounds: SortedMap::new(),
             claims: PendingClaims::default(),
             placements: PlacementIndex::default(),
             requests: 0,
@@ -92,7 +92,7 @@ impl Default for Scheduler {
             predictions: Predictions::default(),
             distrusted: Distrusted::default(),
             failing: Failing::default(),
-            volume_makers: BTreeMap::new(),
+            volume_makers: SortedMap::new(),
             holds: Holds::default(),
             preemptions: Preemptions::default(),
             gangs: Gangs::default(),
@@ -156,7 +156,7 @@ impl Scheduler {
     }
 
     /// The indices of a job's queued tasks, including its backlog.
-    pub(super) fn queued(&self, key: &QueueKey) -> BTreeSet<u32> {
+    pub(super) fn queued(&self, key: &QueueKey) -> SortedSet<u32> {
         self.queue
             .get(key)
             .into_iter()

@@ -17,10 +17,10 @@ mod sleep;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_placement::Resources;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobId, NodeId, PerformanceTarget, Time, labels};
 
 use super::workloads::updates::has_quorum;
@@ -37,7 +37,7 @@ pub(super) use sizes::choose_first_size;
 /// The jobs with sizing settings for which this node acts.
 #[derive(Debug, Default)]
 pub(super) struct Targets {
-    jobs: BTreeMap<JobId, Supervision>,
+    jobs: SortedMap<JobId, Supervision>,
     measured: Vec<SizeMeasurement>,
 }
 
@@ -56,7 +56,7 @@ struct Supervision {
     /// When missing reports are recorded as the reason why nothing is given back. It is repeated every hour.
     explains_at: Option<Time>,
     /// The stragglers that were moved.
-    moved: BTreeSet<u32>,
+    moved: SortedSet<u32>,
     /// The size with which tasks were placed when this owner began to act, in millicores.
     first_cpu: u32,
     /// The number and the total size of the tasks when the sizes that hosts choose were last recorded as a decision.

@@ -1,7 +1,6 @@
 //! The owner's timers.
 
-use std::collections::BTreeSet;
-
+use starling_sorted::SortedSet;
 use starling_wire::{Epoch, JobId, NodeId, TaskId, Time};
 
 /// An action that the owner has scheduled.
@@ -75,7 +74,7 @@ pub(super) enum Timer {
 
 /// Pending timers. Timers that are due at the same time fire in the order of [`Timer`].
 #[derive(Debug, Default)]
-pub(super) struct Timers(BTreeSet<(Time, Timer)>);
+pub(super) struct Timers(SortedSet<(Time, Timer)>);
 
 impl Timers {
     pub(super) fn set(&mut self, at: Time, timer: Timer) {

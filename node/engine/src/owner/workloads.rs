@@ -17,8 +17,7 @@ mod submit;
 mod tasks;
 pub(super) mod updates;
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobId, Time};
 
 use super::jobs::Jobs;
@@ -43,9 +42,9 @@ pub(super) struct Workloads {
     rebalancing: Rebalancing,
     runs: RunLookups,
     /// The state of each job that waits for other jobs.
-    prerequisites: BTreeMap<JobId, Prerequisites>,
+    prerequisites: SortedMap<JobId, Prerequisites>,
     /// The recurring timers that are set. Each is set at most once.
-    timers: BTreeSet<Timer>,
+    timers: SortedSet<Timer>,
 }
 
 impl Workloads {

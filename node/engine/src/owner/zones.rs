@@ -1,9 +1,8 @@
 //! Failure domains. Nodes that fail together, such as a rack, a power strip or a site, share a `zone` label. A job's
 //! owners and a service's replicas are spread over zones where possible. A job's `spread` names another label.
 
-use std::collections::BTreeMap;
-
 use starling_gossip::Gossip;
+use starling_sorted::SortedMap;
 use starling_wire::{NodeId, Restart};
 
 use crate::context::Ctx;
@@ -86,7 +85,7 @@ pub(super) type Domain<'a> = Result<&'a str, NodeId>;
 pub(super) struct Spread<'a> {
     label: &'a str,
     gossip: &'a Gossip,
-    counts: BTreeMap<Domain<'a>, u32>,
+    counts: SortedMap<Domain<'a>, u32>,
     /// The nodes of the other members of the job's set.
     siblings: &'a [NodeId],
 }
@@ -102,7 +101,7 @@ impl<'a> Spread<'a> {
         let mut spread = is_spread(job).then(|| Self {
             label,
             gossip,
-            counts: BTreeMap::new(),
+            counts: SortedMap::new(),
             siblings: &job.siblings,
         })?;
         // A task that has lost its placement still names its last node.

@@ -1,9 +1,8 @@
 //! Signing and verifying chains of delegations.
 
-use std::collections::BTreeSet;
-
 use starling_gossip::Gossip;
 use starling_gossip::trust::Roster;
+use starling_sorted::SortedSet;
 use starling_wire::proofs::{Delegation, Fingerprint, JobProof};
 use starling_wire::replicas::MAX_OWNERS;
 use starling_wire::{JobId, NodeId, Signature};
@@ -88,7 +87,7 @@ pub(super) fn extend(
 /// Verifies signatures, and remembers the valid ones.
 #[derive(Debug, Default)]
 pub(crate) struct Verifier {
-    valid: BTreeSet<Fingerprint>,
+    valid: SortedSet<Fingerprint>,
 }
 
 impl Verifier {

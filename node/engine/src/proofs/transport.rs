@@ -1,7 +1,6 @@
 //! Sending proofs with job messages, and collecting them on arrival.
 
-use std::collections::BTreeMap;
-
+use starling_sorted::SortedMap;
 use starling_wire::jobs::JobMessage;
 use starling_wire::proofs::{JobProof, Proven};
 use starling_wire::replicas::MAX_REPLICAS_PER_MESSAGE;
@@ -15,7 +14,7 @@ const PROOFS_PER_FRAME: usize = 16;
 const MAX_PEERS: usize = 8;
 
 /// The proofs that came with one message, by job. They are well-formed, but not verified.
-pub(crate) type Presented = BTreeMap<JobId, JobProof>;
+pub(crate) type Presented = SortedMap<JobId, JobProof>;
 
 /// The frames of a message with proofs. Proofs that do not fit precede the message.
 pub(crate) fn frames(message: JobMessage, proofs: Vec<JobProof>) -> Vec<Vec<u8>> {
@@ -35,7 +34,7 @@ pub(crate) fn frames(message: JobMessage, proofs: Vec<JobProof>) -> Vec<Vec<u8>>
 /// Proofs that have arrived ahead of their message.
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals {
-    peers: BTreeMap<NodeId, Presented>,
+    peers: SortedMap<NodeId, Presented>,
 }
 
 impl Arrivals {

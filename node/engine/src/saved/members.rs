@@ -1,7 +1,6 @@
 //! Rows about other members. Their keys begin with `x/`, which earlier versions skip.
 
-use std::collections::BTreeMap;
-
+use starling_sorted::SortedMap;
 use starling_wire::NodeId;
 
 use super::{Saved, SavedError, bad_key, put, remove, value_of};
@@ -11,7 +10,7 @@ use crate::members::MemberRow;
 const MEMBER: &[u8] = b"x/m/";
 
 impl Saved {
-    pub(crate) fn read_members(&self) -> Result<BTreeMap<NodeId, MemberRow>, SavedError> {
+    pub(crate) fn read_members(&self) -> Result<SortedMap<NodeId, MemberRow>, SavedError> {
         let rows = self
             .rows
             .iter()

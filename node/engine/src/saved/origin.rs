@@ -1,9 +1,8 @@
 //! The node and cluster that a stored state belongs to. Keys are separate files, so one may be lost or mixed up while
 //! the state remains.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobId, NodeId, codec};
 
 use super::MAX_NOTE;
@@ -49,8 +48,8 @@ impl Saved {
     /// Summarizes the stored state without loading it.
     pub fn stock(&self) -> Result<StateSummary, SavedError> {
         let mut stock = StateSummary::default();
-        let mut owners = BTreeSet::new();
-        let mut others = BTreeSet::new();
+        let mut owners = SortedSet::new();
+        let mut others = SortedSet::new();
         for (key, value) in &self.rows {
             match (key.as_slice(), key.get(..2)) {
                 (ORIGIN, _) => stock.origin = Some(value_of(value, "origin")?),
@@ -80,8 +79,8 @@ impl Saved {
     /// Transfers the jobs that only this node owns to the ID `to`, after the node's key and with it its ID were lost.
     /// Jobs with other owners are left to those. Returns the changed rows to save.
     pub fn rename(&mut self, to: NodeId) -> Result<Vec<Save>, SavedError> {
-        let mut former = BTreeSet::new();
-        let mut jobs = BTreeSet::new();
+        let mut former = SortedSet::new();
+        let mut jobs = SortedSet::new();
         let mut changed = Vec::new();
         for (key, value) in &mut self.rows {
             if key.get(..2) != Some(b"j/") {
@@ -138,7 +137,7 @@ impl Saved {
 pub(crate) fn held_by(
     me: NodeId,
     held: &[RecoveredTask],
-    jobs: &BTreeMap<JobId, Job>,
+    jobs: &SortedMap<JobId, Job>,
 ) -> Vec<RecoveredTask> {
     let mut held = held.to_vec();
     for task in &mut held {
@@ -156,7 +155,7 @@ pub(crate) fn held_by(
     held
 }
 
-fn renamed(node: NodeId, former: &BTreeSet<NodeId>, to: NodeId) -> NodeId {
+fn renamed(node: NodeId, former: &SortedSet<NodeId>, to: NodeId) -> NodeId {
     if former.contains(&node) { to } else { node }
 }
 

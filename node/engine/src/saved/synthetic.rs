@@ -1,11 +1,11 @@
 //! Stored state for a simulated cluster that begins with jobs already placed.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use starling_gossip::Seed;
 use starling_placement::Resources;
 use starling_placement::items::AssignedItem;
+use starling_sorted::SortedMap;
 use starling_wire::job::Partition;
 use starling_wire::sharing::ProjectEntry;
 use starling_wire::{Epoch, JobId, JobSpec, NodeId, Time, VolumeCopy, VolumeHome};
@@ -20,7 +20,7 @@ use crate::{epoch, saved};
 #[derive(Debug, Default)]
 pub struct SyntheticState {
     shared: Vec<Save>,
-    by_node: BTreeMap<NodeId, Vec<Save>>,
+    by_node: SortedMap<NodeId, Vec<Save>>,
 }
 
 impl SyntheticState {

@@ -1,6 +1,7 @@
 //! Saved rows are read back, whichever version wrote them.
 
 use data_encoding::HEXLOWER;
+use starling_sorted::SortedMap;
 use starling_wire::job::Reconcile;
 
 use super::*;
@@ -131,7 +132,7 @@ fn all_kinds() -> Vec<Save> {
     };
     let record = PartitionRecord {
         began: Time(1),
-        away: BTreeMap::from([(b, Some(Time(2)))]),
+        away: SortedMap::from([(b, Some(Time(2)))]),
         accepted: 1,
         jobs: vec![id.job],
         replaced: 1,

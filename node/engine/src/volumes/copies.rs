@@ -1,10 +1,10 @@
 //! The table of volume copies, and this node's copy operations in progress. Every node stores the whole table, like
 //! that of homes, because a copy is needed when its home is gone.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::jobs::JobMessage;
 use starling_wire::volume_copies::MAX_COPIES_PER_MESSAGE;
 use starling_wire::{NodeId, StaticHash, Time, VolumeCopy, VolumeHome, VolumePart};
@@ -24,19 +24,19 @@ pub(crate) struct VolumeCopies {
     /// Obsolete entries that have yet to be deleted from disk.
     dropped: Vec<(String, NodeId)>,
     /// The previous generation of this node's copies, by volume. Only this node knows them.
-    pub(crate) older: BTreeMap<String, Older>,
+    pub(crate) older: SortedMap<String, Older>,
     pub(crate) sending: Vec<Sending>,
     last_taken: Time,
     pub(crate) handovers: Vec<Handover>,
     pub(crate) promotions: Vec<Promotion>,
     /// Volumes whose promotion has failed, and when it may be retried.
-    pub(crate) failed: BTreeMap<String, Time>,
+    pub(crate) failed: SortedMap<String, Time>,
     /// How many groups were promoted here because their home was lost.
     pub(crate) failovers: u64,
     /// Homes that are unreachable, and since when.
-    pub(crate) absent: BTreeMap<NodeId, Time>,
+    pub(crate) absent: SortedMap<NodeId, Time>,
     /// When this node last verified its copy of each volume, and that copy's `taken`.
-    pub(crate) verified: BTreeMap<String, (Time, Time)>,
+    pub(crate) verified: SortedMap<String, (Time, Time)>,
     pub(crate) verifying: Option<VolumeCopy>,
     /// The forked copy that is being unpacked, and the name of its leftover.
     pub(crate) rescue: Option<(VolumeCopy, String)>,
@@ -58,13 +58,13 @@ pub(crate) struct Older {
 #[derive(Debug)]
 pub(crate) struct Sending {
     /// The volumes, and the terms of their home.
-    pub(crate) terms: BTreeMap<String, u32>,
+    pub(crate) terms: SortedMap<String, u32>,
     /// Its start as a date, and in the engine's time.
     pub(crate) taken: Time,
     pub(crate) begun: Time,
-    pub(crate) to: BTreeSet<NodeId>,
+    pub(crate) to: SortedSet<NodeId>,
     /// The targets that have not answered for all volumes, with their answers so far.
-    pub(crate) open: BTreeMap<NodeId, BTreeMap<String, Result<Vec<VolumePart>, String>>>,
+    pub(crate) open: SortedMap<NodeId, SortedMap<String, Result<Vec<VolumePart>, String>>>,
     /// Whether the copies on other nodes are removed when all targets have this one.
     pub(crate) replaces_others: bool,
     /// No task has used the volumes since it began.

@@ -1,9 +1,8 @@
 //! The state of the volume data on this node's disk: its identity, whether a copy has all writes, and its faults. None
 //! of it is replicated.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
+use starling_sorted::{Order as _, SortedMap};
 use starling_wire::quorum::MAX_USAGE_BYTES;
 use starling_wire::{JobSpec, NodeId, Time, VolumeCopy, codec};
 
@@ -172,7 +171,7 @@ pub(crate) struct LocalVolume {
     /// A final copy has failed since the last task ended: a node that leaves does not wait for a retry.
     pub(crate) final_failed: bool,
     /// The nodes to which a copy has failed, and when it is retried.
-    pub(crate) failed_holders: BTreeMap<NodeId, Time>,
+    pub(crate) failed_holders: SortedMap<NodeId, Time>,
     /// The data was chosen since the daemon's start, so no copy outranks it.
     pub(crate) is_current: bool,
     pub(crate) is_outdated: bool,
@@ -274,8 +273,8 @@ impl LocalVolume {
 /// All volumes that this node is the home of, or has stale data of.
 #[derive(Debug, Default)]
 pub(crate) struct LocalVolumes {
-    pub(crate) all: BTreeMap<String, LocalVolume>,
-    pub(crate) usages: BTreeMap<String, Usage>,
+    pub(crate) all: SortedMap<String, LocalVolume>,
+    pub(crate) usages: SortedMap<String, Usage>,
     /// The node drains with a deadline: idle volumes with copies move to other nodes.
     pub(crate) hands_over: bool,
 }
@@ -319,7 +318,7 @@ impl LocalVolumes {
     pub(crate) fn encode_usages(&self, name: &str) -> Vec<u8> {
         let own = self.usages.iter().filter(|it| it.1.volumes.contains(name));
         let mut usages: Vec<_> = own.map(|(key, usage)| (key, usage.clone())).collect();
-        usages.sort_by_key(|it| it.1.policies.is_empty());
+        usages.order_by_key(|it| it.1.policies.is_empty());
         usages
             .iter_mut()
             .flat_map(|it| it.1.policies.values_mut())

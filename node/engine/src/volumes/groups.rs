@@ -3,13 +3,14 @@
 
 use crate::demand::{Demand, least_need_of};
 use crate::trust::Restrictions;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_gossip::{Gossip, Member};
 use starling_placement::Constraint;
 use starling_placement::{Need, Resources};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{CopyPolicy, JobSpec, Restart};
 
 /// How one job uses volumes.
@@ -19,7 +20,7 @@ pub(crate) struct Usage {
     #[serde(rename = "v")]
     pub(crate) volumes: BTreeSet<String>,
     #[serde(rename = "p")]
-    pub(crate) policies: BTreeMap<String, CopyPolicy>,
+    pub(crate) policies: SortedMap<String, CopyPolicy>,
     /// Constraints that a node must meet to run the job.
     #[serde(rename = "c")]
     constraints: Vec<Constraint>,
@@ -135,10 +136,10 @@ pub(crate) fn groups<'a>(
     usages: impl Iterator<Item = &'a Usage>,
     is_here: impl Fn(&str) -> bool,
 ) -> Vec<Group> {
-    let mut sets: Vec<(BTreeSet<&str>, Vec<&Usage>)> = Vec::new();
+    let mut sets: Vec<(SortedSet<&str>, Vec<&Usage>)> = Vec::new();
     for usage in usages {
         let names = usage.volumes.iter().map(String::as_str);
-        let mut names: BTreeSet<&str> = names.filter(|name| is_here(name)).collect();
+        let mut names: SortedSet<&str> = names.filter(|name| is_here(name)).collect();
         let mut members = vec![usage];
         sets.retain_mut(|(others, usages)| {
             let is_separate = names.is_disjoint(others);
@@ -154,7 +155,7 @@ pub(crate) fn groups<'a>(
     groups.flatten().collect()
 }
 
-fn group(names: &BTreeSet<&str>, usages: &[&Usage]) -> Option<Group> {
+fn group(names: &SortedSet<&str>, usages: &[&Usage]) -> Option<Group> {
     let policies = usages.iter().flat_map(|usage| &usage.policies);
     // A former home may learn of a failover one volume at a time. The rest of the group keeps needing its lease, also
     // if the volume with the policy went first. Otherwise their stale data would pass for the current one.

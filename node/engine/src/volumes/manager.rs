@@ -13,10 +13,10 @@ mod tests;
 mod verify;
 mod votes;
 
-use std::collections::btree_map::Values;
 use std::time::Duration;
 
 use starling_gossip::Gossip;
+use starling_sorted::map::Values;
 use starling_wire::job::Partition;
 use starling_wire::volumes::MAX_HOMES;
 use starling_wire::{JobId, JobSpec, NodeId, TaskId, Time, VolumeCopy, VolumeHome};

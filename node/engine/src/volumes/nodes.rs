@@ -1,10 +1,9 @@
 //! Chooses the holders of copies and the next home of a volume through [`select`].
 
-use std::collections::BTreeMap;
-
 use starling_gossip::{Gossip, Member, MemberState, is_metered};
 use starling_placement::select::{Exclusion, Purpose, Standing, select};
 use starling_placement::{MeasuredFit, Need, site};
+use starling_sorted::SortedMap;
 use starling_wire::{JobSpec, NodeId, Time, VolumeHome};
 
 use super::Volumes;
@@ -93,7 +92,7 @@ impl Volumes {
         gossip: &Gossip,
     ) -> Option<NodeId> {
         let is_live = |node: &NodeId| gossip.state(node).is_some_and(MemberState::is_live);
-        let mut holders: BTreeMap<NodeId, (usize, Time)> = BTreeMap::new();
+        let mut holders: SortedMap<NodeId, (usize, Time)> = SortedMap::new();
         for home in lost {
             self.copies.newest(home, is_live)?;
             let copies = self.copies_of(&home.volume);

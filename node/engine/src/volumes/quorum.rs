@@ -3,12 +3,12 @@
 //! A majority must vote before a copy is promoted. A member that confirms a home does not vote against it for the time of
 //! a lease. The home runs its tasks only while the members without such a grant are no majority.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use starling_gossip::{Gossip, Member, MemberState};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::quorum::Panel;
 use starling_wire::{Load, NodeId, Time, VolumeHome};
 
@@ -88,7 +88,7 @@ impl<'a> Voters<'a> {
 
     /// The start of the home's lease. A member that has shut down does not vote until it has reached the home again.
     /// Half of the members suffice.
-    pub(crate) fn lease_start(&self, answers: &BTreeMap<NodeId, Time>, now: Time) -> Option<Time> {
+    pub(crate) fn lease_start(&self, answers: &SortedMap<NodeId, Time>, now: Time) -> Option<Time> {
         let granted = |member: &Member<'_>| match member.state {
             MemberState::Left => Some(now),
             _ => answers.get(&member.node).copied(),
@@ -100,7 +100,7 @@ impl<'a> Voters<'a> {
     }
 
     /// Whether a majority has answered requests that were sent at `since` or later.
-    pub(crate) fn have_voted(&self, votes: &BTreeMap<NodeId, Time>, since: Time) -> bool {
+    pub(crate) fn have_voted(&self, votes: &SortedMap<NodeId, Time>, since: Time) -> bool {
         let agrees = |member: &&Member<'_>| votes.get(&member.node).is_some_and(|at| *at >= since);
         self.is_pair() || self.others.iter().filter(agrees).count() >= self.majority()
     }
@@ -136,11 +136,11 @@ pub(crate) struct Confirmations {
     /// When the lease's length, the usages or the panel last changed.
     pub(crate) changed: Time,
     /// The time of the last request that each member has confirmed.
-    pub(crate) answers: BTreeMap<NodeId, Time>,
+    pub(crate) answers: SortedMap<NodeId, Time>,
     /// The members that have confirmed since that change and since their return.
-    pub(crate) informed: BTreeSet<NodeId>,
+    pub(crate) informed: SortedSet<NodeId>,
     /// The live members that have not. They may have a newer copy, which must not be overwritten.
-    pub(crate) awaited: BTreeSet<NodeId>,
+    pub(crate) awaited: SortedSet<NodeId>,
     /// No node may get a copy, because it would outrank a newer one that only absent members know.
     pub(crate) awaits_holders: bool,
     pub(crate) last_request: Option<Time>,
@@ -189,7 +189,7 @@ pub(crate) struct Grant {
 #[derive(Debug)]
 pub(crate) struct Poll {
     pub(crate) home: VolumeHome,
-    pub(crate) votes: BTreeMap<NodeId, Time>,
+    pub(crate) votes: SortedMap<NodeId, Time>,
     /// The latest one that a voter has named.
     pub(crate) panel: Option<Panel>,
     pub(crate) next_request: Time,
@@ -199,19 +199,19 @@ pub(crate) struct Poll {
 /// All maps are by volume.
 #[derive(Debug, Default)]
 pub(crate) struct Quorum {
-    pub(crate) confirmations: BTreeMap<String, Confirmations>,
-    pub(crate) grants: BTreeMap<String, Grant>,
-    pub(crate) polls: BTreeMap<String, Poll>,
+    pub(crate) confirmations: SortedMap<String, Confirmations>,
+    pub(crate) grants: SortedMap<String, Grant>,
+    pub(crate) polls: SortedMap<String, Poll>,
     /// The terms that this node has voted to end, and when.
-    pub(crate) votes: BTreeMap<String, (u32, Time)>,
+    pub(crate) votes: SortedMap<String, (u32, Time)>,
     /// The nodes that may create a volume after a term, and until when.
-    pub(crate) creators: BTreeMap<(String, u32), (NodeId, Time)>,
+    pub(crate) creators: SortedMap<(String, u32), (NodeId, Time)>,
     /// The panel of this node's volumes.
     pub(crate) panel: Option<Panel>,
     /// Since when it has lacked a live member.
     pub(crate) vacant: Option<Time>,
     /// The nodes that must stay in a partial view.
-    pub(crate) contacts: BTreeSet<NodeId>,
+    pub(crate) contacts: SortedSet<NodeId>,
     pub(crate) has_new_contacts: bool,
 }
 

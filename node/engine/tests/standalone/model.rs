@@ -4,9 +4,8 @@
 //!
 //! One task is enough, because the leases of different tasks are independent.
 
-use std::collections::BTreeSet;
-
 use starling_engine::lease::{Answer, Grant, Lease, ask, release};
+use starling_sorted::SortedSet;
 use stateright::{Checker, Model, Property};
 
 const OWNERS: usize = 3;
@@ -79,7 +78,7 @@ struct State {
     rounds: u64,
     restarts: u8,
     /// Messages in flight. They are delivered in any order, arbitrarily late, or never.
-    sent: BTreeSet<Message>,
+    sent: SortedSet<Message>,
     /// Which hosts the task has run on.
     ran: [bool; HOSTS],
 }
@@ -193,7 +192,7 @@ impl Model for Bounds {
             placements: 0,
             rounds: 0,
             restarts: 0,
-            sent: BTreeSet::new(),
+            sent: SortedSet::new(),
             ran: [false; HOSTS],
         }]
     }

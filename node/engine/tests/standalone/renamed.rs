@@ -1,6 +1,6 @@
 //! A node whose key was lost continues the jobs that it alone owned.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use rand_chacha::ChaCha12Rng;
@@ -10,20 +10,21 @@ use starling_engine::{
     Target, TaskEvent,
 };
 use starling_placement::Resources;
+use starling_sorted::SortedMap;
 use starling_wire::{Ed25519, JobId, JobSpec, NodeId, NodeStatic, Signer, Time};
 
 /// A single machine whose disk and executor complete every operation immediately.
 struct Machine {
     engine: Engine,
     now: Time,
-    rows: BTreeMap<Vec<u8>, Vec<u8>>,
+    rows: SortedMap<Vec<u8>, Vec<u8>>,
     held: Vec<RecoveredTask>,
 }
 
 impl Machine {
     fn start(
         key: u8,
-        rows: BTreeMap<Vec<u8>, Vec<u8>>,
+        rows: SortedMap<Vec<u8>, Vec<u8>>,
         held: Vec<RecoveredTask>,
         now: Time,
     ) -> Self {
@@ -153,7 +154,7 @@ impl Machine {
 
 #[test]
 fn running_and_pending_tasks_survive_a_change_of_key() {
-    let mut before = Machine::start(1, BTreeMap::new(), Vec::new(), Time(1_000_000));
+    let mut before = Machine::start(1, SortedMap::new(), Vec::new(), Time(1_000_000));
     let runs = before.submit("runs", 4_000);
     let waits = before.submit("waits", 4_000);
     before.pass(Duration::from_secs(3));
@@ -167,7 +168,7 @@ fn running_and_pending_tasks_survive_a_change_of_key() {
     let me = Ed25519::from_seed(&[2; 32]).node();
     let changed = saved.rename(me).unwrap();
     // The returned rows match the state that is loaded.
-    let mut rows: BTreeMap<_, _> = saved.rows.iter().cloned().collect();
+    let mut rows: SortedMap<_, _> = saved.rows.iter().cloned().collect();
     assert!(changed.len() >= 3);
     for save in changed {
         assert_eq!(
@@ -196,10 +197,10 @@ fn a_state_summary_has_its_origin_and_job_count() {
         node,
         cluster: Some("abc".into()),
     };
-    let mut machine = Machine::start(1, BTreeMap::new(), Vec::new(), Time(1));
+    let mut machine = Machine::start(1, SortedMap::new(), Vec::new(), Time(1));
     machine.submit("one", 1);
     let note = origin.save();
-    let stock = |rows: &BTreeMap<Vec<u8>, Vec<u8>>| {
+    let stock = |rows: &SortedMap<Vec<u8>, Vec<u8>>| {
         let rows = rows.clone().into_iter().collect();
         Saved { rows, held: vec![] }.stock().unwrap()
     };

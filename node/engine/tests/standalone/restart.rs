@@ -1,11 +1,10 @@
 //! Handling of tasks that the executor holds after a restart, but that are missing from the stored state.
 
-use std::collections::BTreeMap;
-
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::SeedableRng;
 use starling_engine::{Config, Effect, Effects, Engine, RecoveredTask, Saved};
 use starling_gossip::Seed;
+use starling_sorted::SortedMap;
 use starling_wire::{Ed25519, JobId, NodeId, Outcome, TaskId, Time};
 
 fn effects_of_holding(ended: Option<Outcome>) -> Vec<Effect> {
@@ -56,7 +55,7 @@ fn an_address_that_is_given_at_each_start_is_saved_once() {
         seeds: vec![seed(3), seed(4)],
         ..Config::default()
     };
-    let mut rows = BTreeMap::new();
+    let mut rows = SortedMap::new();
     let mut sizes = Vec::new();
     for _ in 0..3 {
         let saved = Saved {

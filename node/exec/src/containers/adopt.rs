@@ -1,12 +1,13 @@
 //! Adoption of this node's containers after a daemon restart.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use bollard::errors::Error;
 use bollard::query_parameters::{ListContainersOptions, ListNetworksOptions};
 use starling_runner::launch::Allocation;
 use starling_runner::runner::Key;
+use starling_sorted::SortedSet;
 
 use super::client::{RuntimeClient, describe_error, is_missing};
 use super::labels::{self, Labels};
@@ -89,7 +90,7 @@ pub(super) async fn remove_predecessors(shared: &Shared, client: &RuntimeClient)
 pub(super) async fn adopt(
     shared: &Arc<Shared>,
     client: &RuntimeClient,
-) -> Option<(Vec<Allocation>, BTreeSet<Key>)> {
+) -> Option<(Vec<Allocation>, SortedSet<Key>)> {
     let found = match list(shared, client).await {
         Ok(found) => found,
         Err(error) => {
@@ -98,9 +99,9 @@ pub(super) async fn adopt(
             return None;
         }
     };
-    let (mut allocations, mut exited) = (Vec::new(), BTreeSet::new());
+    let (mut allocations, mut exited) = (Vec::new(), SortedSet::new());
     let labelled = found.iter().filter_map(|it| it.labels.as_ref());
-    let with_members: BTreeSet<Key> = labelled
+    let with_members: SortedSet<Key> = labelled
         .filter(|it| it.is_member)
         .map(|it| it.key)
         .collect();
@@ -162,7 +163,7 @@ pub(super) fn await_noted(shared: &Arc<Shared>) -> Vec<Allocation> {
 fn follow(shared: &Arc<Shared>, key: Key, noted: Note, note: Vec<u8>) -> Option<Allocation> {
     let worker = Worker::register(shared, key, noted.told)?;
     shared.set_given_up(key, noted.given_up);
-    tokio::spawn(worker.resume());
+    starling_spawn::spawn(worker.resume());
     let (task, epoch) = key;
     (!noted.given_up).then_some(Allocation {
         task,

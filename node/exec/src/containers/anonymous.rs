@@ -4,7 +4,7 @@
 //! a *slot*: one named volume per path. A task keeps its slot on this node. A task of a new version takes over a slot
 //! whose task has exited. The daemon removes the slots of deleted jobs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::{self};
 use std::io::{self};
 use std::path::{Path, PathBuf};
@@ -17,6 +17,7 @@ use starling_replace::{Durability, replace};
 use starling_runner::ExecError;
 use starling_runner::launch::{REPLACES_LABEL, SERVICE_LABEL};
 use starling_runner::runner::Key;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{Container, JobId, StaticHash, TaskId, Volume, codec};
 use tokio::time::timeout;
 
@@ -76,7 +77,7 @@ struct Slot {
 #[derive(Debug)]
 pub(super) struct Slots {
     dir: PathBuf,
-    slots: Mutex<BTreeMap<String, Slot>>,
+    slots: Mutex<SortedMap<String, Slot>>,
 }
 
 impl Slots {
@@ -101,7 +102,7 @@ impl Slots {
         &self,
         user: User,
         paths: BTreeSet<String>,
-        running: impl FnOnce() -> BTreeSet<TaskId>,
+        running: impl FnOnce() -> SortedSet<TaskId>,
         fresh: String,
     ) -> io::Result<Vec<Volume>> {
         let mut slots = self.slots.lock();
@@ -153,7 +154,7 @@ fn hash(text: &str) -> String {
 }
 
 /// The tasks with a container that may be running, apart from one placement.
-fn running(shared: &Shared, except: Option<Key>) -> BTreeSet<TaskId> {
+fn running(shared: &Shared, except: Option<Key>) -> SortedSet<TaskId> {
     let tracked = shared.tracked.lock();
     let others = tracked.iter().filter(|(key, _)| Some(**key) != except);
     let running = others.filter(|(_, entry)| entry.ended.is_none());
@@ -218,7 +219,7 @@ pub(super) fn mount(
 
 impl Containers {
     /// The jobs that have anonymous volumes on this node which no container uses.
-    pub fn jobs_with_idle_volumes(&self) -> BTreeSet<JobId> {
+    pub fn jobs_with_idle_volumes(&self) -> SortedSet<JobId> {
         let slots = self.shared.slots.slots.lock();
         let running = running(&self.shared, None);
         let tasks = slots.values().map(|slot| slot.user.task);

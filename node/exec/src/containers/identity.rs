@@ -1,12 +1,12 @@
 //! The identity of a task's containers: Compose's labels and name, and the values of placeholders.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use bollard::query_parameters::RenameContainerOptions;
 use starling_runner::launch::Launch;
 use starling_runner::runner::Key;
+use starling_sorted::SortedMap;
 use starling_wire::options::Placeholder;
 use starling_wire::{Container, JobSpec};
 use tokio::time::sleep;
@@ -25,7 +25,7 @@ const RENAME_DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duratio
 /// Maximum length of a host name.
 const MAX_HOST: usize = 63;
 
-type Values = BTreeMap<Placeholder, String>;
+type Values = SortedMap<Placeholder, String>;
 
 /// The node that runs a task.
 #[derive(Clone, Copy, Debug)]

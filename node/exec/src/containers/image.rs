@@ -1,6 +1,5 @@
 //! Fetches images and checks their platform.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use bollard::query_parameters::{CreateImageOptions, RemoveImageOptions};
 use futures::future::{BoxFuture, Shared as FutureShared, WeakShared};
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
+use starling_sorted::SortedMap;
 use starling_wire::{Container, ImageId, Pull, TaskId};
 use tokio::time::timeout;
 
@@ -23,7 +23,7 @@ const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Fetches in progress. Concurrent requests for an image share one fetch and its result.
 #[derive(Default)]
-pub(super) struct Fetches(Mutex<BTreeMap<String, WeakShared<Fetch>>>);
+pub(super) struct Fetches(Mutex<SortedMap<String, WeakShared<Fetch>>>);
 
 type Fetch = BoxFuture<'static, Result<(), StartError>>;
 

@@ -1,7 +1,7 @@
 //! LRU cache of the images that this node pulled for its tasks. Images that are in use, or were added by anyone else,
 //! are never evicted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bollard::errors::Error;
@@ -9,6 +9,7 @@ use bollard::models::ImageInspect;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_replace::{Durability, replace};
+use starling_sorted::{Order as _, SortedMap};
 use starling_wire::codec;
 
 use super::client::{RuntimeClient, is_missing};
@@ -35,9 +36,9 @@ struct Row {
 pub(super) struct ImageCache {
     file: PathBuf,
     max_bytes: u64,
-    rows: Mutex<BTreeMap<String, Row>>,
+    rows: Mutex<SortedMap<String, Row>>,
     /// Reference counts of images from which a container is about to be created.
-    pinned: Mutex<BTreeMap<String, u32>>,
+    pinned: Mutex<SortedMap<String, u32>>,
     /// The IDs of images that this node keeps for its jobs, although no container may use them.
     needed: Mutex<BTreeSet<String>>,
     /// Locked while an image is removed.
@@ -64,7 +65,7 @@ impl Drop for ImagePin<'_> {
 }
 
 /// The next use number. A counter is used because the clock can be changed.
-fn next(rows: &BTreeMap<String, Row>) -> u64 {
+fn next(rows: &SortedMap<String, Row>) -> u64 {
     let last = rows.values().map(|row| row.used).max();
     last.map_or(0, |last| last.saturating_add(1))
 }
@@ -147,7 +148,7 @@ impl ImageCache {
     /// The images that may be evicted, least recently used first.
     fn eviction_candidates(&self) -> Vec<(String, Row)> {
         let mut by_age = Vec::from_iter(self.rows.lock().clone());
-        by_age.sort_by_key(|(_, row)| row.used);
+        by_age.order_by_key(|(_, row)| row.used);
         let (pinned, needed) = (self.pinned.lock(), self.needed.lock());
         by_age.retain(|(name, row)| {
             !pinned.contains_key(name) && !pinned.contains_key(&row.id) && !needed.contains(&row.id)

@@ -1,6 +1,5 @@
 //! Runs commands in containers, and looks up their addresses and ports.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use starling_runner::inside::{CommandOutput, Dialogue, Typed};
 use starling_runner::runner::Key;
 use starling_runner::terminal::Size;
 use starling_runner::{listening, procfs};
+use starling_sorted::SortedSet;
 use starling_wire::options::HookCommand;
 use tokio::io::AsyncWriteExt;
 use tokio::runtime::Handle;
@@ -301,13 +301,13 @@ impl Containers {
     }
 
     /// The TCP ports on which a container listens, or the ports that its image exposes if its sockets are not visible.
-    pub async fn ports_of(&self, key: Key) -> BTreeSet<u16> {
+    pub async fn ports_of(&self, key: Key) -> SortedSet<u16> {
         self.seen_or_exposed(key, listening::tcp_ports, "/tcp")
             .await
     }
 
     /// Like `ports_of`, for UDP.
-    pub async fn udp_ports_of(&self, key: Key) -> BTreeSet<u16> {
+    pub async fn udp_ports_of(&self, key: Key) -> SortedSet<u16> {
         let mut ports = self
             .seen_or_exposed(key, listening::udp_ports, "/udp")
             .await;
@@ -319,7 +319,7 @@ impl Containers {
     async fn served_ephemeral_ports(&self, key: Key) -> Vec<u16> {
         let pid = self.shared.pids.of(key);
         let scan =
-            tokio::task::spawn_blocking(move || pid.and_then(listening::ephemeral_udp_ports));
+            starling_spawn::spawn_blocking(move || pid.and_then(listening::ephemeral_udp_ports));
         let now = scan.await.ok().flatten().unwrap_or_default();
         let before = self
             .shared
@@ -344,19 +344,19 @@ impl Containers {
     async fn seen_or_exposed(
         &self,
         key: Key,
-        read_ports: fn(u32) -> Option<BTreeSet<u16>>,
+        read_ports: fn(u32) -> Option<SortedSet<u16>>,
         suffix: &str,
-    ) -> BTreeSet<u16> {
+    ) -> SortedSet<u16> {
         let pid = self.shared.pids.of(key);
         let scan = move || pid.and_then(read_ports);
-        let seen = tokio::task::spawn_blocking(scan).await.ok().flatten();
+        let seen = starling_spawn::spawn_blocking(scan).await.ok().flatten();
         match seen {
             Some(ports) => ports,
             None => self.exposed_ports(key, suffix).await.unwrap_or_default(),
         }
     }
 
-    async fn exposed_ports(&self, key: Key, suffix: &str) -> Option<BTreeSet<u16>> {
+    async fn exposed_ports(&self, key: Key, suffix: &str) -> Option<SortedSet<u16>> {
         let client = self.shared.client.borrow().clone()?;
         let name = self.shared.leader_name(key);
         let found = client.docker.inspect_container(&name, None).await.ok()?;

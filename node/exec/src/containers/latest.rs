@@ -1,11 +1,11 @@
 //! Finds the image that a tag has in its registry, through the container runtime. No local tag moves.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bollard::models::ImageInspect;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use starling_sorted::SortedMap;
 use starling_wire::ImageId;
 use tokio::time::{Instant, timeout};
 
@@ -75,7 +75,7 @@ fn is_rate_limit(error: &str) -> bool {
 
 /// The registries that have reported their rate limit, each with the end of its pause.
 #[derive(Debug, Default)]
-pub(super) struct Pauses(Mutex<BTreeMap<String, Instant>>);
+pub(super) struct Pauses(Mutex<SortedMap<String, Instant>>);
 
 fn describe(repo_digest: String, image: Option<&ImageInspect>) -> Latest {
     let image = image.map(|image| ImageId {

@@ -1,7 +1,6 @@
 //! Leases of containers. A runtime keeps containers alive without the daemon, so a guard process kills those whose lease
 //! expires. It reads renewals from a named pipe, which the next daemon opens too, and exits when no lease remains.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -15,6 +14,7 @@ use rustix::io::Errno;
 use starling_runner::client::ExecConfig;
 use starling_runner::runner::{Key, Signals};
 use starling_runner::{is_cancelled, monotonic, paths};
+use starling_sorted::SortedMap;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::Command;
@@ -39,7 +39,7 @@ type Renewal = (ContainerAddress, u64);
 pub(super) struct Leases {
     config: ExecConfig,
     /// The tasks whose leases must be cancelled at their end, with the latest expiry.
-    tasks: Mutex<BTreeMap<Key, u64>>,
+    tasks: Mutex<SortedMap<Key, u64>>,
 }
 
 impl Leases {
@@ -141,7 +141,7 @@ pub(crate) fn guard_main() -> io::Result<()> {
 
 async fn guard() -> io::Result<()> {
     let pipe = Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
-    let (mut lines, mut leases) = (BufReader::new(pipe).lines(), BTreeMap::new());
+    let (mut lines, mut leases) = (BufReader::new(pipe).lines(), SortedMap::new());
     let mut checks = interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     checks.reset();
@@ -159,7 +159,7 @@ async fn guard() -> io::Result<()> {
     }
 }
 
-async fn kill_expired(leases: &mut BTreeMap<ContainerAddress, u64>) {
+async fn kill_expired(leases: &mut SortedMap<ContainerAddress, u64>) {
     let now = monotonic();
     leases.retain(|_, until| !is_cancelled(*until));
     let kills = leases

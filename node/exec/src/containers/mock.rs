@@ -136,7 +136,7 @@ impl Mock {
         let path = dir.join("engine.sock");
         let listener = UnixListener::bind(&path).expect("a socket");
         let answer = Arc::new(answer);
-        let serving = tokio::spawn(async move {
+        let serving = starling_spawn::spawn(async move {
             let mut all = tokio::task::JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 all.spawn(serve(stream, Arc::clone(&answer)));

@@ -50,7 +50,7 @@ mod volumes;
 mod watch;
 mod worker;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -64,6 +64,7 @@ use starling_runner::launch::{Allocation, ExecEvent, Launch, TaskLimits};
 use starling_runner::runner::Key;
 use starling_runner::task_pids::TaskPids;
 use starling_runner::{ExecError, procfs};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{ContainerRuntime, Epoch, Outcome, TaskId};
 use tokio::sync::{Notify, Semaphore, mpsc, watch as watching};
 use tokio::time::timeout;
@@ -151,7 +152,7 @@ struct Shared {
     full: AtomicBool,
     /// Notified when a worker suspects that the runtime is unreachable.
     recheck: Notify,
-    tracked: Mutex<BTreeMap<Key, TrackedContainer>>,
+    tracked: Mutex<SortedMap<Key, TrackedContainer>>,
     pids: TaskPids,
     /// Notified when a container exits, or a lost one is found again.
     progress: Notify,
@@ -192,7 +193,7 @@ struct TrackedContainer {
     group: Option<group::Progress>,
     status: watching::Receiver<worker::Status>,
     /// Its UDP ports in the ephemeral range at the last scan.
-    ephemeral_ports: BTreeSet<u16>,
+    ephemeral_ports: SortedSet<u16>,
 }
 
 impl Containers {
@@ -255,7 +256,7 @@ impl Containers {
             None => adopt::await_noted(&shared),
         };
         if shared.sockets != Sockets::Off {
-            tokio::spawn(watch::watch(Arc::clone(&shared), answered));
+            starling_spawn::spawn(watch::watch(Arc::clone(&shared), answered));
         }
         Ok((Self { shared }, allocations, receiver))
     }
@@ -277,7 +278,7 @@ impl Containers {
     }
 
     /// The placements for which [`Containers::may_run`] is true.
-    pub(crate) fn running(&self) -> BTreeSet<Key> {
+    pub(crate) fn running(&self) -> SortedSet<Key> {
         let tracked = self.shared.tracked.lock();
         let running = tracked.iter().filter(|(_, entry)| entry.ended.is_none());
         running.map(|(key, _)| *key).collect()
@@ -298,7 +299,7 @@ impl Executor for Containers {
                     .lease
                     .into_iter()
                     .for_each(|until| self.lease(key, until));
-                tokio::spawn(worker.begin(launch));
+                starling_spawn::spawn(worker.begin(launch));
             }
         }
     }
@@ -321,7 +322,7 @@ impl Executor for Containers {
                 let entry = self.shared.tracked.lock().remove(&key);
                 let shared = Arc::clone(&self.shared);
                 // If the removal fails, the orphan sweep retries it.
-                tokio::spawn(async move {
+                starling_spawn::spawn(async move {
                     shared.remove(key).await;
                     if entry.is_some_and(|entry| !entry.networks.is_empty()) {
                         shared.sweep_networks().await;
@@ -454,7 +455,7 @@ impl Shared {
 
     /// Fills in the outcomes of exited containers, waiting briefly for them. A container that exited while no daemon
     /// ran must not be mistaken for a running task instance.
-    async fn add_ends(&self, allocations: &mut [Allocation], exited: &BTreeSet<Key>) {
+    async fn add_ends(&self, allocations: &mut [Allocation], exited: &SortedSet<Key>) {
         let found = self.when_all(|key, entry| entry.ended.is_some() || !exited.contains(key));
         // The remaining outcomes are reported as events.
         let _ = timeout(EXIT_STATUS_TIMEOUT, found).await;
@@ -538,6 +539,8 @@ fn home(dir: &Path) -> String {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::collections::BTreeMap;
+
     use starling_wire::{Container, JobId};
 
     use super::*;

@@ -1,7 +1,6 @@
 //! Access to the directory of a volume, and `fs_group` and claims, for which runtimes have no equivalent.
 //! Containers control the content of a volume, so no symbolic link in it is ever followed.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -11,9 +10,10 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, Gid, Mode, OFlags, chownat, openat};
 use rustix::io::Errno;
 use starling_runner::launch::Launch;
+use starling_sorted::SortedSet;
+use starling_spawn::spawn_blocking;
 use starling_wire::options::ContainerOptions;
 use starling_wire::{Container, Volume};
-use tokio::task::spawn_blocking;
 
 use super::Shared;
 use super::client::{RuntimeClient, StartError};
@@ -68,7 +68,7 @@ fn fs_group(task: &Launch) -> Option<u32> {
 /// The volumes that the sandbox mounts. That creates them, and keeps those that are mounted by path in use.
 pub(super) fn held_by_sandbox(task: &Launch) -> Vec<Volume> {
     let held = named(task).filter(|it| fs_group(task).is_some() || !it.subpath.is_empty());
-    let names: BTreeSet<&String> = held
+    let names: SortedSet<&String> = held
         .chain(claims(task))
         .map(|volume| &volume.source)
         .collect();
@@ -95,7 +95,7 @@ pub(super) async fn prepare(
     if let Some(group) = fs_group(task) {
         return apply_fs_group(client, task, group).await;
     }
-    for name in claims(task).map(|it| &it.source).collect::<BTreeSet<_>>() {
+    for name in claims(task).map(|it| &it.source).collect::<SortedSet<_>>() {
         let what = format!("only root can write to volume {name}: ");
         let (dir, is_plain) = directory_of(client, name, &what).await?;
         // Most containers run without this.
@@ -125,7 +125,7 @@ async fn apply_fs_group(
     group: u32,
 ) -> Result<(), StartError> {
     let writable = named(task).filter(|volume| !volume.read_only);
-    let names: BTreeSet<&String> = writable.map(|volume| &volume.source).collect();
+    let names: SortedSet<&String> = writable.map(|volume| &volume.source).collect();
     for name in names {
         let what = format!("cannot give volume {name} to group {group}: ");
         let (dir, is_plain) = directory_of(client, name, &what).await?;

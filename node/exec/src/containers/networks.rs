@@ -1,7 +1,7 @@
 //! Runtime networks in which this node's containers find each other by name. A network is created when its first
 //! container starts, carries the node's label, and is removed with its last container.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -12,6 +12,7 @@ use bollard::models::{
 };
 use bollard::query_parameters::{InspectNetworkOptions, ListNetworksOptions};
 use futures::future::join_all;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::Runtime;
 use starling_wire::runtime::{Alias, NetworkOptions, is_host, subnet};
 
@@ -41,7 +42,7 @@ pub(super) fn own(runtime: &Runtime) -> Vec<String> {
 }
 
 /// The networks that Starling creates for a container, with the container's aliases in each.
-pub fn shared_networks(runtime: &Runtime) -> BTreeMap<String, Vec<String>> {
+pub fn shared_networks(runtime: &Runtime) -> SortedMap<String, Vec<String>> {
     let names = runtime.aliases().into_iter();
     let names = names.filter(|(name, _)| !runtime.options.external_networks.contains(name));
     names
@@ -354,7 +355,7 @@ pub(super) async fn also_attached(
 }
 
 /// The networks of each container of this node that has not ended.
-pub(super) fn lists_in_use(shared: &Shared) -> BTreeSet<Vec<String>> {
+pub(super) fn lists_in_use(shared: &Shared) -> SortedSet<Vec<String>> {
     let tracked = shared.tracked.lock();
     let entries = tracked.values().filter(|entry| entry.ended.is_none());
     entries.map(|entry| entry.networks.clone()).collect()
@@ -406,6 +407,8 @@ pub(super) async fn sweep(shared: &Shared, client: &RuntimeClient) {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     #[test]

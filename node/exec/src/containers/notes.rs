@@ -2,7 +2,6 @@
 //! those that are stopping or have exited. Each container has one small file, its *note*. A group also has a plan
 //! and the counters of its log.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -11,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use starling_replace::{DRAFT_SUFFIX, Durability, replace};
 use starling_runner::runner::Key;
 use starling_runner::{ExecError, paths};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{Outcome, codec};
 
 use super::group::Plan;
@@ -49,8 +49,8 @@ pub(super) struct Note {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) main_id: Option<String>,
     /// The progress of the containers that have start hooks or delayed checks, by name.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) startups: BTreeMap<String, super::startup::Progress>,
+    #[serde(skip_serializing_if = "SortedMap::is_empty")]
+    pub(super) startups: SortedMap<String, super::startup::Progress>,
 }
 
 impl Notes {
@@ -94,7 +94,7 @@ impl Notes {
     }
 
     /// The placements that have a note.
-    pub(super) fn all(&self) -> BTreeSet<Key> {
+    pub(super) fn all(&self) -> SortedSet<Key> {
         paths::keys(&self.dir)
     }
 

@@ -102,7 +102,7 @@ impl Output {
         let (exited, has_exited) = watch::channel(false);
         Self {
             exited,
-            pump: tokio::spawn(pump(Arc::clone(client), target, stream, has_exited)),
+            pump: starling_spawn::spawn(pump(Arc::clone(client), target, stream, has_exited)),
         }
     }
 

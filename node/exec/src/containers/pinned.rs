@@ -1,11 +1,10 @@
 //! Finding and fetching the exact image that a version of a job records, whatever its tag names by now.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bollard::models::ImageInspect;
 use bollard::query_parameters::{ListImagesOptions, TagImageOptions};
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{Container, ImageId, JobId, Pull, StaticHash, TaskId};
 
 use super::client::{RuntimeClient, StartError, request_failed};
@@ -130,8 +129,8 @@ pub(super) fn fingerprint(image: &ImageInspect) -> String {
         config.working_dir.unwrap_or_default(),
         config.stop_signal.unwrap_or_default(),
         declared_volumes(image),
-        BTreeSet::from_iter(config.exposed_ports.unwrap_or_default()),
-        BTreeMap::from_iter(config.labels.unwrap_or_default()),
+        SortedSet::from_iter(config.exposed_ports.unwrap_or_default()),
+        SortedMap::from_iter(config.labels.unwrap_or_default()),
         health.test.unwrap_or_default(),
         timing.map(Option::unwrap_or_default),
     );

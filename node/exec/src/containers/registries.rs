@@ -12,6 +12,7 @@ use bollard::auth::DockerCredentials;
 use data_encoding::BASE64;
 use futures::future::BoxFuture;
 use serde::Deserialize;
+use starling_sorted::SortedMap;
 use starling_wire::JobId;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
@@ -55,7 +56,7 @@ pub(super) async fn choose(
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Config {
-    auths: BTreeMap<String, Auth>,
+    auths: SortedMap<String, Auth>,
     creds_store: String,
     cred_helpers: BTreeMap<String, String>,
 }

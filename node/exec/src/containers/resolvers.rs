@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bollard::models::NetworkInspect;
 use futures::future::BoxFuture;
+use starling_sorted::SortedSet;
 use starling_wire::runtime::Alias;
 use starling_wire::{Container, Runtime, RuntimeOptions};
 
@@ -120,7 +121,7 @@ impl Containers {
     }
 
     /// The network names of each container of this node, in the order passed to [`Resolvers::of`].
-    pub fn network_lists(&self) -> BTreeSet<Vec<String>> {
+    pub fn network_lists(&self) -> SortedSet<Vec<String>> {
         networks::lists_in_use(&self.shared)
     }
 }

@@ -1,9 +1,10 @@
 //! Volumes with `scope=task` in memory or on a file server. Each is an anonymous volume of the task's sandbox, so the
 //! runtime mounts it once for all containers of the task and removes it with the sandbox.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use bollard::models::{Mount, MountType, MountVolumeOptions, MountVolumeOptionsDriverConfig};
+use starling_sorted::SortedMap;
 use starling_wire::Container;
 use starling_wire::options::{ContainerOptions, Storage};
 
@@ -14,7 +15,7 @@ fn held_at(name: &str) -> String {
 }
 
 /// The mounts of a sandbox.
-pub(super) fn mounts(storage: &BTreeMap<String, Storage>) -> impl Iterator<Item = Mount> {
+pub(super) fn mounts(storage: &SortedMap<String, Storage>) -> impl Iterator<Item = Mount> {
     storage.iter().map(|(name, storage)| Mount {
         typ: Some(MountType::VOLUME),
         target: Some(held_at(name)),

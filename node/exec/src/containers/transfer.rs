@@ -148,7 +148,7 @@ impl Containers {
         };
         let name = full_name(name);
         let (pieces, taken) = tokio::sync::mpsc::channel(4);
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             let docker = client.docker.clone().with_timeout(TRANSFER_IDLE_TIMEOUT);
             let mut stream = std::pin::pin!(docker.export_image(&name));
             while let Some(piece) = stream.next().await {

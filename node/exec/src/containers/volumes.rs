@@ -105,7 +105,7 @@ impl Drop for VolumeHelper {
             std::mem::take(&mut self.container),
         );
         let guard = self.guard.take();
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             remove(&client, &container).await;
             let (repository, tag) = EMPTY_IMAGE;
             let image = format!("{repository}:{tag}");
@@ -274,7 +274,7 @@ impl Containers {
     pub fn volume_archive(&self, name: &str) -> BoxStream<'static, Result<Vec<u8>, RuntimeError>> {
         let (containers, name) = (self.clone(), name.to_owned());
         let (pieces, taken) = mpsc::channel(4);
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             let helper = match containers.open_helper(&name).await {
                 Ok(helper) => helper,
                 Err(problem) => return drop(pieces.send(Err(problem)).await),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_runner::launch::ExecEvent;
+use starling_sorted::SortedSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::client::RuntimeClient;
@@ -153,7 +154,7 @@ async fn sweep(shared: &Shared) {
     let Ok(found) = adopt::list(shared, &client).await else {
         return;
     };
-    let mut known = BTreeSet::new();
+    let mut known = SortedSet::new();
     for container in found {
         let wanted = container.labels.as_ref().is_some_and(|labels| {
             let (task, epoch) = labels.key;

@@ -122,7 +122,7 @@ impl Worker {
                 ended: None,
                 group: None,
                 status: worker.status.subscribe(),
-                ephemeral_ports: std::collections::BTreeSet::new(),
+                ephemeral_ports: starling_sorted::SortedSet::new(),
             },
         );
         Some(worker)

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use starling_sorted::Order as _;
+
 use super::Item;
 
 /// An NVIDIA card as its driver describes it.
@@ -24,7 +26,7 @@ pub(super) fn detect(root: &Path) -> (Vec<Item>, Vec<Item>) {
         .into_iter()
         .map(|(minor, file)| (descriptions.iter().find(|it| it.minor == minor), file))
         .collect();
-    cards.sort_by_key(|(description, _)| description.map(|it| &it.bus));
+    cards.order_by_key(|(description, _)| description.map(|it| &it.bus));
     let mut nvidia: Vec<Item> = (0..)
         .zip(&cards)
         .map(|(index, (description, file))| Item {

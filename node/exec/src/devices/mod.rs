@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use starling_runner::isolation::can_mount;
 use starling_runner::{Launch, items};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{Container, DeviceRequest};
 
 pub use declaration::{Declaration, DeclarationError};
@@ -137,7 +138,7 @@ impl Devices {
 
     /// The node labels that publish the resources.
     pub fn labels(&self) -> BTreeMap<String, String> {
-        let mut resources: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        let mut resources: SortedMap<&str, Vec<String>> = SortedMap::new();
         for item in &self.items {
             if let Some(name) = &item.resource {
                 resources.entry(name).or_default().push(item.id.clone());
@@ -163,7 +164,7 @@ impl Devices {
         let files = own
             .iter()
             .flat_map(|item| item.files.iter().chain(&item.shared_file));
-        let files: BTreeSet<PathBuf> = files.cloned().collect();
+        let files: SortedSet<PathBuf> = files.cloned().collect();
         let selects_cards = !cards.is_empty() || denied.iter().any(|item| item.is_cuda());
         let mut set = |key: &str, value: String| launch.env.insert(key.to_owned(), value);
         // A UUID selects the same card whichever cards are visible. An index counts only the visible ones.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_runner::{monotonic, procfs};
-use tokio::task::spawn_blocking;
+use starling_spawn::spawn_blocking;
 use tokio::time::sleep;
 
 use super::processes::{Group, resume_process};

@@ -8,7 +8,6 @@ mod guard;
 mod journal;
 mod processes;
 
-use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
@@ -18,10 +17,12 @@ use std::time::Duration;
 use starling_runner::client::{ExecConfig, Processes};
 use starling_runner::paths;
 use starling_runner::runner::Key;
+use starling_sorted::SortedSet;
+use starling_spawn::spawn_blocking;
 use starling_wire::{Epoch, TaskId};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot, watch};
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::containers::{Containers, Pausable};
@@ -81,7 +82,7 @@ pub(crate) enum Purpose {
 #[derive(Debug, Default)]
 struct State {
     purpose: Purpose,
-    tasks: BTreeSet<Key>,
+    tasks: SortedSet<Key>,
     is_interrupted: bool,
 }
 
@@ -98,7 +99,7 @@ struct Shared {
     exclusive: Mutex<()>,
     state: watch::Sender<State>,
     /// Tasks that are stopping, until their end is acknowledged.
-    stopping: watch::Sender<BTreeSet<Key>>,
+    stopping: watch::Sender<SortedSet<Key>>,
 }
 
 impl Freezer {
@@ -107,7 +108,7 @@ impl Freezer {
         let dir = config.dir.join(paths::FROZEN);
         for journal in Journal::all(&dir) {
             tracing::warn!("thawing tasks that the previous daemon left frozen");
-            tokio::spawn(journal.recover());
+            starling_spawn::spawn(journal.recover());
         }
         Self(Arc::new(Shared {
             dir,
@@ -153,7 +154,7 @@ impl Freezer {
         let (release, released) = oneshot::channel();
         let (ready, is_ready) = oneshot::channel();
         // In a task of its own, so that cancelling the caller never leaves a step half done.
-        let outcome = tokio::spawn(freeze.run(ready, released));
+        let outcome = starling_spawn::spawn(freeze.run(ready, released));
         let frozen = Frozen { release, outcome };
         match is_ready.await {
             Ok(()) => Ok(frozen),
@@ -245,7 +246,7 @@ impl Freezer {
 /// One freeze, from its first step to the thaw.
 struct Freeze {
     shared: Arc<Shared>,
-    tasks: BTreeSet<Key>,
+    tasks: SortedSet<Key>,
     members: Members,
     containers: Vec<Pausable>,
     limit: Duration,

@@ -4,7 +4,6 @@
 //! group, where its limits still apply. Version 2 is preferred, because SIGKILL does not reach a process that version 1
 //! has frozen. Where neither is writable, the process receives SIGSTOP.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
@@ -16,6 +15,7 @@ use starling_runner::client::Processes;
 use starling_runner::runner::{Key, mark_of, read_mark};
 use starling_runner::user_spawner::is_spawner;
 use starling_runner::{clock, procfs};
+use starling_sorted::SortedSet;
 
 use super::FreezeError;
 use super::journal::{Journal, Step};
@@ -78,7 +78,7 @@ impl Group {
 /// Identifies the processes of some tasks, including commands that run inside them.
 #[derive(Clone, Debug)]
 pub(super) struct Members {
-    marks: BTreeSet<u64>,
+    marks: SortedSet<u64>,
     /// Main processes, which may have dropped their mark.
     mains: Vec<u32>,
     runner: Option<u32>,
@@ -98,9 +98,9 @@ impl Members {
     }
 
     /// Start time and ID of each process, oldest first.
-    fn scan(&self) -> BTreeSet<(u64, u32)> {
+    fn scan(&self) -> SortedSet<(u64, u32)> {
         if self.marks.is_empty() {
-            return BTreeSet::new();
+            return SortedSet::new();
         }
         let starts_tasks = |pid: u32| {
             let is_child = || procfs::stat(pid).map(|stat| stat.parent) == self.runner;
@@ -116,7 +116,7 @@ impl Members {
                     && *pid != std::process::id()
         };
         let roots = procfs::pids().into_iter().filter(is_member);
-        let pids: BTreeSet<u32> = roots.flat_map(procfs::Tree::of).collect();
+        let pids: SortedSet<u32> = roots.flat_map(procfs::Tree::of).collect();
         let alive = pids.into_iter().filter(|pid| !all_threads_in(*pid, b"ZX"));
         alive
             .filter_map(|pid| Some((procfs::stat(pid)?.start, pid)))
@@ -156,7 +156,7 @@ impl Members {
 
     /// The processes that are neither in these groups nor stopped.
     fn running(&self, groups: &[Group]) -> Vec<(u64, u32)> {
-        let frozen: BTreeSet<u32> = groups.iter().flat_map(Group::members).collect();
+        let frozen: SortedSet<u32> = groups.iter().flat_map(Group::members).collect();
         let all = self.scan().into_iter();
         all.filter(|(_, pid)| !frozen.contains(pid) && !is_stopped(*pid))
             .collect()

@@ -1,7 +1,6 @@
 //! The daemon's side of a group of processes. The task's process is a [supervisor](super::supervisor), which reports
 //! through a status file, so that the report outlasts a restart of the daemon.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
@@ -14,6 +13,7 @@ use starling_runner::launch::{GROUP_VARIABLE, Launch};
 use starling_runner::protocol::clip;
 use starling_runner::runner::Key;
 use starling_runner::{ExecConfig, PASSABLE, paths, user_ids};
+use starling_sorted::SortedSet;
 use starling_wire::Outcome;
 
 use super::supervisor::{Plan, SUPERVISOR_ARG};
@@ -38,12 +38,12 @@ pub(crate) struct ProcessGroups {
     /// The command that runs a supervisor.
     command: Vec<String>,
     /// The tasks that have a file.
-    keys: Mutex<BTreeSet<Key>>,
+    keys: Mutex<SortedSet<Key>>,
 }
 
 impl ProcessGroups {
     /// Removes the files of all tasks that are not `held`.
-    pub(crate) fn open(config: &ExecConfig, held: &BTreeSet<Key>) -> Self {
+    pub(crate) fn open(config: &ExecConfig, held: &SortedSet<Key>) -> Self {
         let dir = config.dir.join(DIR);
         // A runner of an earlier version would run its own executable for `/proc/self/exe`.
         let exe = config.exe.canonicalize().ok().filter(|exe| is_public(exe));
@@ -62,7 +62,7 @@ impl ProcessGroups {
         groups
     }
 
-    fn keys(&self) -> MutexGuard<'_, BTreeSet<Key>> {
+    fn keys(&self) -> MutexGuard<'_, SortedSet<Key>> {
         self.keys.lock()
     }
 

@@ -64,7 +64,7 @@ impl Plan {
     async fn run(&self) -> io::Result<Outcome> {
         let mut terminate = signal(SignalKind::terminate())?;
         let (request_stop, stop) = watch::channel(false);
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             terminate.recv().await;
             request_stop.send_replace(true);
         });

@@ -7,7 +7,7 @@ mod rules;
 mod slice;
 mod support;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -25,6 +25,7 @@ use starling_runner::paths;
 use starling_runner::project::{Project, ProjectLimits};
 use starling_runner::runner::Key;
 use starling_runner::task_pids::TaskPids;
+use starling_sorted::SortedMap;
 use starling_wire::{Port, Transport};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -102,11 +103,11 @@ struct Task {
 
 #[derive(Debug, Default)]
 struct State {
-    tasks: BTreeMap<Key, Task>,
+    tasks: SortedMap<Key, Task>,
     /// The tasks that were released recently. A check that is under way must still find them isolated.
-    released: BTreeMap<Key, (Task, Instant)>,
+    released: SortedMap<Key, (Task, Instant)>,
     /// The limits of each project, by its user.
-    limits: BTreeMap<u32, ProjectLimits>,
+    limits: SortedMap<u32, ProjectLimits>,
 }
 
 impl State {
@@ -129,8 +130,8 @@ struct Applied {
     /// When the state was read for the last successful check of the table.
     checked: Option<Instant>,
     /// The known slices. Those of an earlier daemon have no limits yet.
-    slices: BTreeMap<Slice, Option<ProjectLimits>>,
-    processes: BTreeMap<Key, ProjectLimits>,
+    slices: SortedMap<Slice, Option<ProjectLimits>>,
+    processes: SortedMap<Key, ProjectLimits>,
 }
 
 /// The isolated tasks of this node.
@@ -154,7 +155,7 @@ impl IsolatedTasks {
             let bytes = fs::read(path(&dir, key)).unwrap_or_default();
             (key, serde_json::from_slice(&bytes).unwrap_or_default())
         };
-        let tasks: BTreeMap<Key, Task> = paths::keys(&dir).into_iter().map(read).collect();
+        let tasks: SortedMap<Key, Task> = paths::keys(&dir).into_iter().map(read).collect();
         let slices = tasks
             .values()
             .filter_map(|task| Some((task.slice.clone()?, None)));
@@ -185,7 +186,7 @@ impl IsolatedTasks {
         let (wake, woken) = mpsc::channel(1);
         if self.wake.set(wake).is_ok() {
             api.map(|api| self.api.set(api));
-            tokio::spawn(maintain(Arc::downgrade(self), pids, woken));
+            starling_spawn::spawn(maintain(Arc::downgrade(self), pids, woken));
         }
     }
 
@@ -222,7 +223,7 @@ impl IsolatedTasks {
     }
 
     /// Changes the limits of the projects, by their users. They are computed only if there are tasks.
-    pub fn set_limits(&self, limits: impl FnOnce() -> BTreeMap<u32, ProjectLimits>) {
+    pub fn set_limits(&self, limits: impl FnOnce() -> SortedMap<u32, ProjectLimits>) {
         let mut state = self.state();
         if !state.tasks.is_empty() {
             state.limits = limits();
@@ -354,8 +355,8 @@ impl IsolatedTasks {
     }
 
     /// The network use of each project.
-    async fn access(&self) -> BTreeMap<u32, Access> {
-        let mut projects = BTreeMap::<u32, Access>::new();
+    async fn access(&self) -> SortedMap<u32, Access> {
+        let mut projects = SortedMap::<u32, Access>::new();
         // A damaged file has no user.
         for task in self.state().tasks.values().filter(|task| task.user != 0) {
             let access = projects.entry(task.user).or_default();
@@ -442,7 +443,7 @@ impl IsolatedTasks {
     async fn check(&self, pids: &TaskPids) -> Result<(), IsolationError> {
         let mut result = self.apply_rules().await;
         let mut applied = self.applied.lock().await;
-        let (mut slices, mut processes) = (BTreeMap::new(), BTreeMap::new());
+        let (mut slices, mut processes) = (SortedMap::new(), SortedMap::new());
         {
             let mut state = self.state();
             state
@@ -513,5 +514,5 @@ fn path(dir: &Path, (task, epoch): Key) -> PathBuf {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await?
+    starling_spawn::spawn_blocking(work).await?
 }

@@ -8,9 +8,10 @@
 //! Each daemon of a machine has a table, and a packet must pass all of them. An exception is therefore a mark, which is
 //! set before any table filters, and which all tables accept.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::Transport;
 
 /// The connection marks that are not the user of a project.
@@ -29,17 +30,17 @@ pub(super) struct Access {
     /// The bridges of its containers.
     pub(super) bridges: BTreeSet<String>,
     /// The ports of the node that the container runtime forwards to its containers.
-    pub(super) published: BTreeSet<(Transport, SocketAddr)>,
+    pub(super) published: SortedSet<(Transport, SocketAddr)>,
     /// The ports of its own user that are open to all, which are those of virtual machines.
-    pub(super) public: BTreeSet<(Transport, u16)>,
+    pub(super) public: SortedSet<(Transport, u16)>,
     /// The node's addresses that only this project may use: its declared services and its UDP sockets.
-    pub(super) private: BTreeSet<(Transport, SocketAddr)>,
+    pub(super) private: SortedSet<(Transport, SocketAddr)>,
 }
 
 /// A script that replaces the table in one transaction. Without projects, it removes the table.
 pub(super) fn script(
     table: &str,
-    projects: &BTreeMap<u32, Access>,
+    projects: &SortedMap<u32, Access>,
     api: Option<SocketAddr>,
 ) -> String {
     let removal = format!("table inet {table}\ndelete table inet {table}\n");
@@ -70,12 +71,12 @@ pub(super) fn script(
 }
 
 /// The rules of each chain.
-struct Chains(BTreeMap<String, Vec<String>>);
+struct Chains(SortedMap<String, Vec<String>>);
 
 impl Chains {
     /// The rules that concern no single project.
     fn new() -> Self {
-        let mut chains = Self(BTreeMap::new());
+        let mut chains = Self(SortedMap::new());
         for hook in ["input", "forward", "output"] {
             let permit = format!("permit_{hook}");
             chains.add(&permit, format!("type filter hook {hook} priority -10;"));

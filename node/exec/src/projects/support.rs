@@ -1,11 +1,11 @@
 //! Checks whether this machine can isolate projects.
 
-use std::collections::BTreeMap;
 use std::{fs, io, thread};
 
 use nix::sched::{CloneFlags, unshare};
 use starling_runner::project::PROJECT_USERS;
 use starling_runner::{cgroup, private_mounts};
+use starling_sorted::SortedMap;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
@@ -54,7 +54,7 @@ async fn probe_common() -> Result<(), IsolationError> {
     };
     let script = rules::script(
         "starling",
-        &BTreeMap::from([(PROJECT_USERS.start, access)]),
+        &SortedMap::from([(PROJECT_USERS.start, access)]),
         None,
     );
     programs::run("nft", &["--check", "-f", "-"], &script)

@@ -1,12 +1,12 @@
 //! Starting tasks: environment, idempotency and start failures.
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::process::{Command, Stdio};
 
 use starling_exec::{ExecEvent, Launch, Processes};
+use starling_sorted::SortedMap;
 use starling_testing::skipped;
 use starling_wire::Outcome;
 
@@ -197,7 +197,7 @@ pub(crate) async fn two_thousand_tasks_end_exactly_once() {
     for some in launches.chunks(100) {
         world.executor().start(some.to_vec());
     }
-    let mut seen: BTreeMap<u32, (u32, u32)> = BTreeMap::new();
+    let mut seen: SortedMap<u32, (u32, u32)> = SortedMap::new();
     while seen.len() < COUNT as usize || seen.values().any(|(_, ended)| *ended == 0) {
         match world.event().await {
             ExecEvent::Started { task, .. } => seen.entry(task.index).or_default().0 += 1,

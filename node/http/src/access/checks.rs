@@ -3,12 +3,13 @@
 mod addresses;
 mod hosts;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures::{StreamExt as _, stream};
 use starling_api::{ApiError, JobRequest, JobSummary, Permission, UserRole, clipped, codes};
 use starling_request::middlewares::{shared_address, shared_labels};
 use starling_request::spec_from_request;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::JobSpec;
 use starling_types::JobId;
 
@@ -67,9 +68,9 @@ pub(crate) struct Checks<'a> {
     /// The projects that have a job or a deployer.
     projects: Option<Vec<String>>,
     isolated: Option<BTreeSet<String>>,
-    names: BTreeMap<(Jobs, String), Names>,
+    names: SortedMap<(Jobs, String), Names>,
     /// The hosts that were free, and that the request would give to a project.
-    new_hosts: BTreeSet<ProjectHost>,
+    new_hosts: SortedSet<ProjectHost>,
 }
 
 impl<'a> Checks<'a> {
@@ -80,8 +81,8 @@ impl<'a> Checks<'a> {
             jobs: None,
             projects: None,
             isolated: None,
-            names: BTreeMap::new(),
-            new_hosts: BTreeSet::new(),
+            names: SortedMap::new(),
+            new_hosts: SortedSet::new(),
         }
     }
 
@@ -126,7 +127,7 @@ impl<'a> Checks<'a> {
         }
         job::check_settings(self.caller.user(), spec, &shared_urls)?;
         self.granted_addresses(spec).await?;
-        let hosts: BTreeSet<&String> = spec.published().map(|it| &it.host).collect();
+        let hosts: SortedSet<&String> = spec.published().map(|it| &it.host).collect();
         for host in hosts {
             self.host(&spec.project, host).await?;
         }

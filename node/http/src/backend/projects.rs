@@ -1,9 +1,10 @@
 //! The daemon's side of the routes for declarations, and of the hosts that projects publish.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use starling_api::{ApiError, DeclaredProject, NodeRef, Quantity, RevisionView};
+use starling_sorted::SortedSet;
 use starling_spec::JobSpec;
 use starling_types::{Digest, JobId};
 
@@ -31,7 +32,7 @@ pub struct Proposal {
     /// The jobs that are submitted one by one.
     pub jobs: Vec<JobSpec>,
     /// Positions of those that change a running job in place.
-    pub updates: BTreeSet<usize>,
+    pub updates: SortedSet<usize>,
     /// The jobs that are stopped first.
     pub stops: Vec<JobId>,
     /// In an error, their jobs are numbered after `jobs`.

@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use starling_api::{ApiError, JobState, JobSummary, ambiguous, clipped};
 use starling_request::MAX_NAME;
+use starling_sorted::Order as _;
 use starling_types::{JobId, TaskId};
 
 /// The target of a stop request.
@@ -57,7 +58,7 @@ impl JobRef {
         if let Some(first) = named.iter().map(|job| rank(job)).min() {
             named.retain(|job| rank(job) == first);
         }
-        named.sort_by_key(|job| Reverse((job.submitted_at_ms, &job.id)));
+        named.order_by_key(|job| Reverse((job.submitted_at_ms, &job.id)));
         let Some(newest) = named.first() else {
             return self.resolve(ids());
         };

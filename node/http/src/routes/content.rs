@@ -266,7 +266,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce(Store) -> Result<T, ContentError> + Send + 'static,
 ) -> Reply<T> {
     let store = store.clone();
-    let done = tokio::task::spawn_blocking(move || work(store)).await;
+    let done = starling_spawn::spawn_blocking(move || work(store)).await;
     let done = done.map_err(|error| ApiError::internal(error.to_string()))?;
     done.map_err(|error| Refusal(refusal(&error)))
 }

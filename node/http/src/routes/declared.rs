@@ -41,7 +41,7 @@ pub(super) async fn pack_source(
     };
     let bytes =
         serde_json::to_vec(&files).map_err(|error| ApiError::internal(error.to_string()))?;
-    let packed = tokio::task::spawn_blocking(move || pack_bytes(bytes)).await;
+    let packed = starling_spawn::spawn_blocking(move || pack_bytes(bytes)).await;
     packed
         .map(Some)
         .map_err(|error| ApiError::internal(error.to_string()))

@@ -179,7 +179,7 @@ async fn apply(
     let contents = source.prepare_files().await.map_err(api_error)?;
     let lock = app.deployments.lock(&source.projects)?;
     let (sender, events) = mpsc::channel(MAX_UNREAD);
-    let operation = tokio::spawn(async move {
+    let operation = starling_spawn::spawn(async move {
         let client = &operation.client;
         let deployer = Deployer {
             client,
@@ -227,7 +227,7 @@ async fn down(
     let operation = app.deployments.admit(&caller)?;
     let lock = app.deployments.take_over(&project);
     let (sender, events) = mpsc::channel(MAX_UNREAD);
-    let operation = tokio::spawn(async move {
+    let operation = starling_spawn::spawn(async move {
         let deployer = Deployer {
             client: &operation.client,
             progress: &|event| drop(sender.try_send(event)),

@@ -95,7 +95,7 @@ pub(crate) async fn adopt(
 /// if the client disconnects.
 fn recover(app: App, name: String, change: VolumeChange) -> impl IntoResponse {
     let backend = app.backend;
-    let changed = tokio::spawn(async move {
+    let changed = starling_spawn::spawn(async move {
         let home = backend.change_volume(name.clone(), change).await?;
         home.ok_or_else(|| ApiError::not_found("volume", &name))
     });

@@ -1,9 +1,8 @@
 //! Validates `/openapi.json` against the parts of OpenAPI 3.1 that it uses and that client generators rely on.
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeSet;
-
 use serde_json::{Map, Value};
+use starling_sorted::SortedSet;
 
 use starling_http::openapi;
 
@@ -67,7 +66,7 @@ impl Check<'_> {
             "termsOfService",
         ];
         self.fields(info, "info", &known, &["title", "version"]);
-        let mut ids = BTreeSet::new();
+        let mut ids = SortedSet::new();
         for (path, item) in document["paths"].as_object().unwrap() {
             self.expect(path.starts_with('/'), path, "does not begin with `/`");
             for (method, operation) in item.as_object().unwrap() {
@@ -103,7 +102,7 @@ impl Check<'_> {
             "security",
         ];
         self.fields(fields, at, &known, &["responses"]);
-        let mut named = BTreeSet::new();
+        let mut named = SortedSet::new();
         for parameter in operation["parameters"].as_array().into_iter().flatten() {
             let (name, place) = (&parameter["name"], &parameter["in"]);
             let at = format!("{at}, parameter {name}");

@@ -1,8 +1,7 @@
 //! Programs that follow the OpenAPI document of release 0.4.0 keep working. The document may only gain things.
 
-use std::collections::BTreeSet;
-
 use serde_json::{Value, json};
+use starling_sorted::SortedSet;
 
 const RECORDED: &str = include_str!("../recorded/openapi-0.4.0.json");
 
@@ -16,7 +15,7 @@ struct Comparison<'a> {
     old: &'a Value,
     new: &'a Value,
     /// The pairs of named schemas that have been compared. Some are recursive.
-    seen: BTreeSet<(&'a str, &'a str, Direction)>,
+    seen: SortedSet<(&'a str, &'a str, Direction)>,
     breaks: Vec<String>,
 }
 
@@ -161,7 +160,7 @@ fn breaks(old: &Value, new: &Value) -> Vec<String> {
     let mut comparison = Comparison {
         old,
         new,
-        seen: BTreeSet::new(),
+        seen: SortedSet::new(),
         breaks: Vec::new(),
     };
     for (path, methods) in entries(&old["paths"]) {

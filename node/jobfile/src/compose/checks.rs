@@ -1,9 +1,10 @@
 //! Checks of parsed services: the daemon's validation, and warnings about differences from one machine.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 
 use starling_api::JobRequest;
 use starling_request::spec_from_request;
+use starling_sorted::SortedSet;
 
 use super::names::{self, gathered};
 use super::problems::Problems;
@@ -146,9 +147,9 @@ fn references<'a>(all: &'a [Service<'a>], budget: &Budget) -> Vec<Reference<'a>>
     }
     let mut references = Vec::new();
     for (own, service) in all.iter().enumerate() {
-        let words: BTreeSet<&str> = names::possible_hosts(&service.job).collect();
+        let words: SortedSet<&str> = names::possible_hosts(&service.job).collect();
         let candidates = words.iter().filter_map(|word| named.get(word)).flatten();
-        let candidates: BTreeSet<_> = candidates.filter(|(at, _)| *at != own).collect();
+        let candidates: SortedSet<_> = candidates.filter(|(at, _)| *at != own).collect();
         let job = &service.job;
         let steps = size(&(&job.env, &job.entrypoint, &job.command)) / (VALUE / 2);
         let mut found = None;

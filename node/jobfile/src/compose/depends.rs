@@ -1,7 +1,8 @@
 //! `depends_on`: the conditions that must hold before a service is submitted.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 
+use starling_sorted::SortedSet;
 use starling_spec::{After, Condition};
 
 use super::merge::one_or_more;
@@ -79,7 +80,7 @@ pub(super) fn order(names: &[&str], dependencies: &[Vec<Dependency>]) -> Result<
             waits[at] += 1;
         }
     }
-    let mut ready: BTreeSet<usize> = (0..names.len()).filter(|at| waits[*at] == 0).collect();
+    let mut ready: SortedSet<usize> = (0..names.len()).filter(|at| waits[*at] == 0).collect();
     let mut ordered = Vec::new();
     while let Some(next) = ready.pop_first() {
         ordered.push(next);

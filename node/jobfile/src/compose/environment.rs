@@ -1,6 +1,8 @@
 //! A service's variables and labels, each from files and from the service itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+use starling_sorted::SortedSet;
 
 use super::context::FileContext;
 use super::merge::one_or_more;
@@ -62,7 +64,7 @@ fn with_files(
 ) -> Merged {
     let mut absent_file = None;
     let own: Pairs = own.into_iter().collect();
-    let (mut all, mut seen) = (Pairs::new(), BTreeSet::new());
+    let (mut all, mut seen) = (Pairs::new(), SortedSet::new());
     let files = service.get(key).map(one_or_more).unwrap_or_default();
     for node in files.iter().filter(|node| !node.is_empty()) {
         let (mut path, mut required, mut is_raw) = (None, true, false);

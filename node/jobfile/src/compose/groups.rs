@@ -1,11 +1,12 @@
 //! `network_mode: service:NAME`. Services that share a network namespace become one job, named after the service that
 //! owns the network. That service must start first, so it is the first sidecar. The last one is the main container.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::mem::take;
 
 use serde_json::{Map, Value};
 use starling_api::{JobRequest, RestartPolicy, RuntimeRequest, StepRequest};
+use starling_sorted::SortedMap;
 use starling_spec::Condition;
 use starling_spec::group::MAX_STEPS;
 
@@ -17,7 +18,7 @@ use super::service::Service;
 use crate::budget::{JOB, size};
 
 /// The dependencies of all services, by the service that they wait for.
-type Dependencies = BTreeMap<String, Vec<Dependency>>;
+type Dependencies = SortedMap<String, Vec<Dependency>>;
 
 /// Replaces each `shared_network` by the name of a service, which becomes a dependency.
 pub(super) fn resolve(all: &mut [Service<'_>], problems: &mut Problems) {
@@ -25,7 +26,7 @@ pub(super) fn resolve(all: &mut [Service<'_>], problems: &mut Problems) {
         let name = scalar(service.node.get("container_name")?).ok()?;
         Some((format!("container:{name}"), service.name().to_owned()))
     });
-    let containers: BTreeMap<_, _> = containers.collect();
+    let containers: SortedMap<_, _> = containers.collect();
     for service in all {
         let Some(mode) = &mut service.shared_network else {
             continue;
@@ -49,7 +50,7 @@ pub(super) fn resolve(all: &mut [Service<'_>], problems: &mut Problems) {
 /// Combines the services that share a network. `all` is in dependency order.
 pub(super) fn combine<'a>(all: Vec<Service<'a>>, problems: &mut Problems) -> Vec<Service<'a>> {
     // The position of each service's group.
-    let mut positions: BTreeMap<String, usize> = BTreeMap::new();
+    let mut positions: SortedMap<String, usize> = SortedMap::new();
     let mut groups: Vec<Vec<Service<'a>>> = Vec::new();
     let mut dependencies = Dependencies::new();
     for one in all.iter().flat_map(|service| &service.dependencies) {

@@ -41,8 +41,10 @@ mod text;
 mod update;
 pub(crate) mod yaml;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 
 use crate::budget::Budget;
 use crate::desired_jobs::DesiredJobs;
@@ -124,7 +126,7 @@ pub fn parse(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJobs, Jo
             place: context.place(line),
             missing,
         }));
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         missing.retain(|value| seen.insert(value.missing.clone()));
         // The other errors could be consequences.
         if !missing.is_empty() {
@@ -133,9 +135,9 @@ pub fn parse(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJobs, Jo
     }
     desired.absent_env_files = problems.absent_env_files;
     let located = |mut faults: Vec<Fault>| {
-        faults.sort_by_key(|fault| fault.line);
+        faults.order_by_key(|fault| fault.line);
         // Aliases and `extends` can repeat a problem.
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         let all = faults
             .into_iter()
             .map(|fault| (context.place(fault.line), fault.text));
@@ -167,7 +169,7 @@ pub fn parse(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJobs, Jo
 
 /// Shows each text at its first place.
 fn once_per_cause(warnings: impl Iterator<Item = (String, String)>) -> Vec<String> {
-    let mut causes = BTreeMap::<String, (usize, String, usize)>::new();
+    let mut causes = SortedMap::<String, (usize, String, usize)>::new();
     for (at, (place, text)) in warnings.enumerate() {
         causes
             .entry(text)
@@ -177,7 +179,7 @@ fn once_per_cause(warnings: impl Iterator<Item = (String, String)>) -> Vec<Strin
     let shown = causes
         .into_iter()
         .map(|(text, (at, place, others))| (at, format!("{place}: {text}{}", elsewhere(others))));
-    shown.collect::<BTreeMap<_, _>>().into_values().collect()
+    shown.collect::<SortedMap<_, _>>().into_values().collect()
 }
 
 /// The end of a warning that applies to other places too.

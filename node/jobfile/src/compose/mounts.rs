@@ -1,9 +1,9 @@
 //! A service's `volumes`, in their short and their long form, and the top-level volumes.
 
-use std::collections::BTreeMap;
 use std::path::{Component, PathBuf};
 
 use starling_api::JobRequest;
+use starling_sorted::SortedMap;
 use starling_spec::CopyPolicy;
 use starling_spec::options::{ContainerOptions, REMOTE_KINDS, Storage};
 
@@ -15,7 +15,7 @@ use super::read::{boolean, bytes, external, items, options, scalar, unknown};
 use super::yaml::{Fault, Node, Value};
 
 /// The top-level volumes by key: the name in the container runtime or the host path, and the copy policy.
-pub(super) type Volumes<'a> = BTreeMap<&'a str, (String, VolumeOptions)>;
+pub(super) type Volumes<'a> = SortedMap<&'a str, (String, VolumeOptions)>;
 
 /// The `x-starling` section of a top-level volume.
 #[derive(Default)]

@@ -1,10 +1,10 @@
 //! Compose networks. Each becomes a Starling network on every node that runs its containers. An external network
 //! belongs to the container runtime.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use starling_api::NetworkRequest;
+use starling_sorted::{SortedMap, SortedSet};
 
 use super::load::{Definition, Section};
 use super::merge::one_or_more;
@@ -41,7 +41,7 @@ pub(super) fn connect(
     problems: &mut Problems,
 ) {
     let name = prefixed(project, DEFAULT);
-    let mut networks = BTreeMap::from([(
+    let mut networks = SortedMap::from([(
         DEFAULT,
         Network {
             name,
@@ -58,7 +58,7 @@ pub(super) fn connect(
         let joined = join(service, &mut networks, problems);
         problems.check(joined);
     }
-    let mut members: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+    let mut members: SortedMap<String, Vec<usize>> = SortedMap::new();
     for (at, service) in all.iter().enumerate() {
         for name in service.job.networks.keys() {
             members.entry(name.clone()).or_default().push(at);
@@ -187,7 +187,7 @@ fn first_address(subnet: &str) -> Option<IpAddr> {
 /// Attaches a service under its aliases, and adds its static addresses to `networks`.
 fn join(
     service: &mut Service<'_>,
-    networks: &mut BTreeMap<&str, Network<'_>>,
+    networks: &mut SortedMap<&str, Network<'_>>,
     problems: &mut Problems,
 ) -> Result<(), Fault> {
     let job = &mut service.job;
@@ -257,7 +257,7 @@ fn join(
             problems.section(node, "networks", read);
         }
         let names = job.networks.entry(network.name.clone()).or_default();
-        let mut known = BTreeSet::from_iter(names.iter().cloned());
+        let mut known = SortedSet::from_iter(names.iter().cloned());
         names.extend(
             aliases
                 .into_iter()

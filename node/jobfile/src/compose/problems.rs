@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use starling_sorted::SortedSet;
+
 use super::keys;
 use super::read::{Warnings, line, options, unknown};
 use super::yaml::{Fault, Key, Node};
@@ -14,9 +16,9 @@ pub(super) struct Problems {
     pub(super) errors: Vec<Fault>,
     pub(super) warnings: Warnings,
     /// Lines whose variables could not be substituted. Further errors on them would only be consequences.
-    unfilled: BTreeSet<usize>,
+    unfilled: SortedSet<usize>,
     /// The inputs that do not exist, each with a line that uses it.
-    pub(super) missing: BTreeSet<(usize, Missing)>,
+    pub(super) missing: SortedSet<(usize, Missing)>,
     /// See [`crate::desired_jobs::DesiredJobs::absent_env_files`].
     pub(super) absent_env_files: BTreeMap<String, String>,
     pub(super) budget: Budget,
@@ -29,8 +31,8 @@ impl Problems {
         Self {
             errors: Vec::new(),
             warnings: Vec::new(),
-            unfilled: BTreeSet::new(),
-            missing: BTreeSet::new(),
+            unfilled: SortedSet::new(),
+            missing: SortedSet::new(),
             absent_env_files: BTreeMap::new(),
             budget: budget.clone(),
             ignored: BTreeSet::new(),

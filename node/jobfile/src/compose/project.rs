@@ -5,6 +5,7 @@ use std::mem::take;
 
 use starling_api::RuntimeRequest;
 use starling_request::middlewares::shared_labels;
+use starling_sorted::Order as _;
 
 use super::contents::{self, Kind};
 use super::context::FileContext;
@@ -79,7 +80,7 @@ pub(super) fn jobs(
     }
     let names = chosen.iter().map(|it| it.key.text.as_str());
     let positions: HashMap<&str, usize> = names.zip(0..).collect();
-    all.sort_by_cached_key(|it| positions.get(it.name()).copied());
+    all.order_by_cached_key(|it| positions.get(it.name()).copied());
     if problems.errors.is_empty() {
         checks::warn(&all, problems);
     }

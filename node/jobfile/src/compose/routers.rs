@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use starling_api::{JobRequest, PathMatch, RouteProtocol, RouteRequest};
 use starling_request::spec_from_request;
+use starling_sorted::{SortedMap, SortedSet};
 
 use middlewares::Definitions;
 use rule::Name;
@@ -34,8 +35,8 @@ type Labels = BTreeMap<String, String>;
 pub(crate) type Settings = BTreeMap<String, String>;
 
 /// The objects that the labels `traefik.KIND.NAME.KEY` define.
-fn objects(labels: &Labels, kind: &str, budget: &Budget) -> BTreeMap<String, Settings> {
-    let mut objects = BTreeMap::<String, Settings>::new();
+fn objects(labels: &Labels, kind: &str, budget: &Budget) -> SortedMap<String, Settings> {
+    let mut objects = SortedMap::<String, Settings>::new();
     let mut enable = labels
         .iter()
         .filter(|(key, _)| key.eq_ignore_ascii_case("traefik.enable"));
@@ -191,7 +192,7 @@ pub(super) struct Routers {
     middlewares: Definitions,
     routers: Vec<Router>,
     /// The positions of the routers for each host, in lower case.
-    hosts: BTreeMap<String, BTreeSet<usize>>,
+    hosts: SortedMap<String, SortedSet<usize>>,
     services: BTreeSet<String>,
     budget: Budget,
 }
@@ -210,7 +211,7 @@ impl Routers {
             routers.extend(Router::all(labels, budget));
             services.extend(objects(labels, "http.services", budget).into_keys());
         }
-        let mut hosts = BTreeMap::<String, BTreeSet<usize>>::new();
+        let mut hosts = SortedMap::<String, SortedSet<usize>>::new();
         for (at, router) in routers.iter().enumerate() {
             for name in router.names.iter().flatten() {
                 hosts
@@ -239,7 +240,7 @@ impl Routers {
     fn overriding(&self, router: &Router) -> Option<&Router> {
         let names = router.names.iter().flatten();
         let rivals = names.filter_map(|name| self.hosts.get(&name.host.to_ascii_lowercase()));
-        let rivals: BTreeSet<_> = rivals
+        let rivals: SortedSet<_> = rivals
             .flatten()
             .take_while(|_| self.budget.work(1))
             .collect();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use starling_api::{JobRequest, PullPolicy, RuntimeRequest};
+use starling_sorted::SortedMap;
 use starling_spec::Port;
 use starling_spec::options::ContainerOptions;
 use starling_spec::runtime::is_host;
@@ -52,7 +53,7 @@ pub(super) struct Service<'a> {
     /// Build settings. Without them, `image` is required.
     pub(super) build: Option<Build>,
     /// Build settings of the sidecars, by name.
-    pub(super) sidecar_builds: BTreeMap<String, Build>,
+    pub(super) sidecar_builds: SortedMap<String, Build>,
     /// The files of the job that are secret.
     pub(super) secrets: Vec<InlineSecret>,
     /// Whether to build the image even if it already exists.
@@ -102,7 +103,7 @@ pub(super) fn service<'a>(
         aliases: vec![name.text.clone()],
         shared_network: None,
         build: None,
-        sidecar_builds: BTreeMap::new(),
+        sidecar_builds: SortedMap::new(),
         secrets: Vec::new(),
         always_built: false,
     };

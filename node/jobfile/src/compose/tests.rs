@@ -7,6 +7,8 @@ mod keys;
 mod reading;
 mod stacks;
 
+use std::collections::BTreeMap;
+
 use starling_api::{
     FileEntry, FileRequest, JobRequest, Quantity, RestartPolicy, UpdateFailure, UpdateOrder,
 };

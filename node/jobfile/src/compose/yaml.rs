@@ -4,9 +4,10 @@
 mod indent;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
+use starling_sorted::SortedMap;
 
 use crate::budget::{Budget, VALUE};
 
@@ -253,7 +254,7 @@ enum Problem {
 fn parse(text: &str, count: usize, budget: &Budget) -> Result<Vec<Node>, Problem> {
     let mut reader = Reader {
         open: Vec::new(),
-        anchors: BTreeMap::new(),
+        anchors: SortedMap::new(),
         budget,
         documents: 0,
         roots: Vec::new(),
@@ -271,7 +272,7 @@ fn parse(text: &str, count: usize, budget: &Budget) -> Result<Vec<Node>, Problem
 
 struct Reader<'a> {
     open: Vec<Open>,
-    anchors: BTreeMap<usize, Node>,
+    anchors: SortedMap<usize, Node>,
     budget: &'a Budget,
     documents: usize,
     roots: Vec<Node>,

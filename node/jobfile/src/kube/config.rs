@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use data_encoding::BASE64;
 use starling_api::InlineFile;
+use starling_sorted::SortedMap;
 use starling_spec::job::MAX_SPEC_BYTES;
 
 use super::field::Field;
@@ -14,9 +15,9 @@ use crate::budget::{FILE, VALUE};
 use crate::desired_jobs::{DesiredJobs, SecretPlace};
 
 /// The entries of a ConfigMap or Secret.
-pub(super) type Data = BTreeMap<String, Vec<u8>>;
+pub(super) type Data = SortedMap<String, Vec<u8>>;
 /// The files of a volume by relative path. A file from a Secret has the name of its value.
-pub(super) type Files = BTreeMap<String, (InlineFile, Option<String>)>;
+pub(super) type Files = SortedMap<String, (InlineFile, Option<String>)>;
 
 /// Begins the text that stands for a value of a stored Secret.
 pub(super) const HIDDEN: &str = "<hidden by Starling: ";
@@ -105,7 +106,7 @@ impl<'a> Template<'a> {
 
     /// Returns a container's variables. `env` overrides `envFrom`.
     pub(super) fn variables(&self, container: Field<'a>) -> BTreeMap<String, String> {
-        let (mut env, mut secrets) = (BTreeMap::new(), BTreeMap::new());
+        let (mut env, mut secrets) = (BTreeMap::new(), SortedMap::new());
         for source in container.get("envFrom").items() {
             let prefix = source.get("prefix").string();
             for (key, kind) in [("configMapRef", "ConfigMap"), ("secretRef", "Secret")] {
@@ -269,7 +270,7 @@ fn secret_name(reference: Field<'_>, key: &str) -> String {
 }
 
 /// Whether `text` refers to a variable that has the name of a secret value in `secrets`.
-fn uses_secret(text: &str, secrets: &BTreeMap<String, Option<String>>) -> bool {
+fn uses_secret(text: &str, secrets: &SortedMap<String, Option<String>>) -> bool {
     let mut names = text.split("$(").skip(1).filter_map(|it| it.split_once(')'));
     names.any(|(name, _)| secrets.get(name).is_some_and(Option::is_some))
 }

@@ -6,9 +6,11 @@
 //! Each access counts toward the budget. Beyond it, all strings, lists and maps are empty, so every loop ends.
 
 use std::cell::{OnceCell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::str::FromStr;
+
+use starling_sorted::{SortedMap, SortedSet};
 
 use super::harmless;
 use super::merge::Origin;
@@ -25,10 +27,10 @@ pub(super) type Message = (usize, usize, String);
 #[derive(Default)]
 pub(super) struct Report {
     /// The values that were read, by address.
-    usage: RefCell<BTreeMap<*const Node, Usage>>,
-    pub(super) errors: RefCell<BTreeSet<Message>>,
+    usage: RefCell<SortedMap<*const Node, Usage>>,
+    pub(super) errors: RefCell<SortedSet<Message>>,
     /// The places of each cause.
-    pub(super) warnings: RefCell<BTreeMap<String, BTreeSet<Message>>>,
+    pub(super) warnings: RefCell<SortedMap<String, SortedSet<Message>>>,
     /// The origin of each file.
     pub(super) origins: Vec<Origin>,
     pub(super) budget: Budget,

@@ -1,6 +1,8 @@
 //! Finds pods by their labels, workloads and routes, so that no object has to be compared with all pods.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
+
+use starling_sorted::SortedSet;
 
 use super::pod::Pod;
 
@@ -9,7 +11,7 @@ use super::pod::Pod;
 pub(super) struct PodIndex {
     namespaces: HashMap<String, Namespace>,
     /// The pods that have a route, by its host and path in lower case.
-    pub(super) routes: HashMap<String, BTreeSet<usize>>,
+    pub(super) routes: HashMap<String, SortedSet<usize>>,
 }
 
 #[derive(Default)]

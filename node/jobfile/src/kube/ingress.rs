@@ -2,11 +2,10 @@
 //!
 //! A setting that is not supported is an error, so a route is never published without its access control.
 
-use std::collections::BTreeSet;
-
 use starling_api::{
     BasicAuthRequest, ForwardAuthRequest, PathMatch, RestartPolicy, RouteProtocol, RouteRequest,
 };
+use starling_sorted::SortedSet;
 use starling_spec::route::SIGN_IN;
 
 use super::config::hidden_secret;
@@ -44,7 +43,7 @@ pub(super) fn apply<'a>(objects: &Objects<'a>, ingress: &Object<'a>, pods: &mut 
         .boolean()
         == Some(false);
     let class = class(ingress, &options);
-    let mut secure_hosts = BTreeSet::new();
+    let mut secure_hosts = SortedSet::new();
     for tls in spec.get("tls").items() {
         secure_hosts.extend(tls.get("hosts").texts());
     }

@@ -1,9 +1,10 @@
 //! Merges manifests with those that their projects have stored, as `kubectl apply` does: an object replaces the stored one
 //! of its kind, namespace and name, and the others remain.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use starling_api::{JobRequest, RestartPolicy, SourceContext, SourceFile};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::runtime::{Alias, CLUSTER_DOMAIN};
 
 use super::config::{HIDDEN, hidden_value};
@@ -115,7 +116,7 @@ pub(super) fn locate(files: &mut [File<'_>], asked: Asked<'_>) -> BTreeSet<Strin
             text(it, &["metadata", "annotations", "helm.sh/hook"]),
         )
     });
-    let namespaces: BTreeSet<&str> = used.filter_map(namespace).collect();
+    let namespaces: SortedSet<&str> = used.filter_map(namespace).collect();
     let mut origin = Origin {
         project: asked.project.map(str::to_owned),
         directory: asked.default_project.map(str::to_owned),
@@ -169,8 +170,8 @@ pub(super) fn locate(files: &mut [File<'_>], asked: Asked<'_>) -> BTreeSet<Strin
 pub(super) fn sources(
     files: &[File<'_>],
     projects: &BTreeSet<String>,
-    given: &BTreeSet<Identity<'_>>,
-) -> BTreeMap<String, Vec<SourceFile>> {
+    given: &SortedSet<Identity<'_>>,
+) -> SortedMap<String, Vec<SourceFile>> {
     let budget = Budget::default();
     let source_of = |project: &String| {
         let mut sources = Vec::new();
@@ -243,9 +244,9 @@ pub fn names_of(job: &JobRequest) -> BTreeSet<String> {
 
 /// The jobs that the stored manifests define by themselves.
 pub(super) struct Before {
-    jobs: BTreeMap<Name, DesiredJob>,
+    jobs: SortedMap<Name, DesiredJob>,
     /// The jobs without the objects that the command replaces.
-    bare: BTreeMap<Name, DesiredJob>,
+    bare: SortedMap<Name, DesiredJob>,
 }
 
 impl Before {
@@ -269,16 +270,16 @@ impl Before {
     pub(super) fn complete(
         self,
         desired: &mut DesiredJobs,
-        all: &BTreeSet<Name>,
+        all: &SortedSet<Name>,
         files: &[File<'_>],
     ) {
-        let applied: BTreeSet<Name> = desired.jobs.iter().map(DesiredJob::key).collect();
+        let applied: SortedSet<Name> = desired.jobs.iter().map(DesiredJob::key).collect();
         for one in &mut desired.jobs {
             let project = one.key().0;
             one.after
                 .retain(|it| applied.contains(&(project.clone(), it.name.clone())));
         }
-        let mut versions = BTreeMap::new();
+        let mut versions = SortedMap::new();
         for Origin {
             context, stored_by, ..
         } in files.iter().map(|it| &it.origin)

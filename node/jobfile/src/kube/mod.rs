@@ -34,6 +34,7 @@ use std::collections::BTreeSet;
 
 use starling_api::JobRequest;
 use starling_request::spec_from_request;
+use starling_sorted::SortedSet;
 
 use crate::JobFileError;
 use crate::budget::Budget;
@@ -154,7 +155,7 @@ pub fn parse_files(given: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJo
     if let Err(excess) = report.budget.check() {
         // Any other error could be a consequence.
         let (file, line) = *report.excess_place.get_or_init(|| (0, 1));
-        errors = BTreeSet::from([(file, line, excess.to_string())]);
+        errors = SortedSet::from([(file, line, excess.to_string())]);
     }
     let is_empty = desired.jobs.is_empty() && desired.off.is_empty() && desired.quotas.is_empty();
     if errors.is_empty() && is_empty && stored.is_none() {
@@ -171,7 +172,7 @@ pub fn parse_files(given: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJo
         ));
     }
     let causes = report.warnings.take().into_values();
-    let warnings: BTreeSet<_> = causes
+    let warnings: SortedSet<_> = causes
         .filter_map(|mut places| Some((places.pop_first()?, places.len())))
         .collect();
     let shown = |(warning, others): &(Message, usize)| {
@@ -188,13 +189,13 @@ fn read_merged(files: &[File<'_>], projects: &BTreeSet<String>, report: &Report)
         .iter()
         .filter(|it| it.origin.stored_by.is_none())
         .count();
-    let given: BTreeSet<_> = files[..count]
+    let given: SortedSet<_> = files[..count]
         .iter()
         .flat_map(|file| file.objects().into_iter().map(|it| file.identity(it)))
         .collect();
     // Several projects may have stored one object without a namespace.
     let stored = || {
-        let (mut seen, all) = (BTreeSet::new(), files.iter().enumerate().skip(count));
+        let (mut seen, all) = (SortedSet::new(), files.iter().enumerate().skip(count));
         let all = all.flat_map(|(at, file)| {
             file.objects()
                 .into_iter()
@@ -234,7 +235,7 @@ fn read_merged(files: &[File<'_>], projects: &BTreeSet<String>, report: &Report)
 
 /// Returns the jobs that are in the command's files or affected by them, and the names of all jobs. Without
 /// `before`, it returns all jobs, unchecked.
-fn read<'a>(objects: &'a Objects<'a>, before: Option<&Before>) -> (DesiredJobs, BTreeSet<Name>) {
+fn read<'a>(objects: &'a Objects<'a>, before: Option<&Before>) -> (DesiredJobs, SortedSet<Name>) {
     let mut desired = DesiredJobs::default();
     let mut pods: Vec<_> = objects
         .of(WORKLOADS)
@@ -302,8 +303,8 @@ fn collect(
     pods: Vec<Pod<'_>>,
     before: Option<&Before>,
     desired: &mut DesiredJobs,
-) -> BTreeSet<Name> {
-    let mut names = BTreeSet::new();
+) -> SortedSet<Name> {
+    let mut names = SortedSet::new();
     for Pod {
         template,
         mut job,

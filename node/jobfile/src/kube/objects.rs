@@ -1,8 +1,9 @@
 //! The objects of all files, indexed so that they can refer to each other.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 
 use super::config::{Data, data};
 use super::field::Field;
@@ -84,13 +85,13 @@ impl<'a> Object<'a> {
 pub(super) struct Objects<'a> {
     pub(super) all: Vec<Object<'a>>,
     /// Positions in `all` by kind, namespace and name.
-    index: BTreeMap<(&'a str, &'a str, &'a str), usize>,
+    index: SortedMap<(&'a str, &'a str, &'a str), usize>,
     /// Positions in `all` by kind.
-    kinds: BTreeMap<&'a str, Vec<usize>>,
+    kinds: SortedMap<&'a str, Vec<usize>>,
     /// The namespace, kind and name of each workload that has a HorizontalPodAutoscaler.
-    pub(super) autoscaled: BTreeSet<(&'a str, &'a str, &'a str)>,
+    pub(super) autoscaled: SortedSet<(&'a str, &'a str, &'a str)>,
     /// The ConfigMaps and Secrets that have been decoded, by position in `all`.
-    decoded: RefCell<BTreeMap<usize, Rc<Data>>>,
+    decoded: RefCell<SortedMap<usize, Rc<Data>>>,
     /// Empty until the workloads have been read.
     pub(super) pods: RefCell<PodIndex>,
     budget: Budget,
@@ -104,15 +105,15 @@ impl<'a> Objects<'a> {
         }
         let mut objects = Self {
             all: Vec::new(),
-            index: BTreeMap::new(),
-            kinds: BTreeMap::new(),
-            autoscaled: BTreeSet::new(),
+            index: SortedMap::new(),
+            kinds: SortedMap::new(),
+            autoscaled: SortedSet::new(),
             decoded: RefCell::default(),
             pods: RefCell::default(),
             budget: budget.clone(),
         };
         // Jobs must not depend on the order in which their Services and routes were applied.
-        found.sort_by_key(|it| (!is_in(WORKLOADS, it.kind)).then_some((it.kind, it.name)));
+        found.order_by_key(|it| (!is_in(WORKLOADS, it.kind)).then_some((it.kind, it.name)));
         for mut object in found {
             let origin = object.root.origin();
             object.project = origin.project_of(object.has_namespace.then_some(object.namespace));
@@ -152,7 +153,7 @@ impl<'a> Objects<'a> {
 
     /// Returns the entries of a ConfigMap or Secret, which is decoded only once.
     pub(super) fn data(&self, object: &Object<'_>) -> Rc<Data> {
-        let index: &BTreeMap<(&str, &str, &str), usize> = &self.index;
+        let index: &SortedMap<(&str, &str, &str), usize> = &self.index;
         let at = index.get(&(object.kind, object.namespace, object.name));
         let mut decoded = self.decoded.borrow_mut();
         at.map(|at| Rc::clone(decoded.entry(*at).or_insert_with(|| Rc::new(data(object)))))
@@ -161,7 +162,7 @@ impl<'a> Objects<'a> {
 
     /// Returns an object. Global objects have the empty namespace.
     pub(super) fn find(&self, kind: &str, namespace: &str, name: &str) -> Option<Object<'a>> {
-        let index: &BTreeMap<(&str, &str, &str), usize> = &self.index;
+        let index: &SortedMap<(&str, &str, &str), usize> = &self.index;
         index.get(&(kind, namespace, name)).map(|at| self.all[*at])
     }
 

@@ -1,9 +1,10 @@
 //! A pod, which becomes a task: its first container is the main program, and the others are init steps and sidecars.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use starling_api::{JobRequest, Quantity, StepRequest};
+use starling_sorted::SortedSet;
 use starling_spec::After;
 use starling_spec::options::{ContainerOptions, Placeholder};
 
@@ -39,7 +40,7 @@ pub(super) struct Template<'a> {
     /// The variables and files that come from Secrets, in the containers that have been read.
     pub(super) secrets: RefCell<Vec<InlineSecret>>,
     /// Those of the container that is being read.
-    pub(super) placeholders: RefCell<BTreeSet<Placeholder>>,
+    pub(super) placeholders: RefCell<SortedSet<Placeholder>>,
     /// A field that asks for the pod's address.
     pub(super) own_address: Cell<Option<Field<'a>>>,
     /// Whether a container has the job's name as `metadata.name`.
@@ -56,7 +57,7 @@ pub(super) struct Pod<'a> {
     /// The Service under which the pod has a name of its own.
     pub(super) subdomain: Option<&'a str>,
     /// The ports to which Services lead.
-    pub(super) served_ports: BTreeSet<u16>,
+    pub(super) served_ports: SortedSet<u16>,
 }
 
 /// An entry of a container's `ports`.
@@ -199,7 +200,7 @@ impl<'a> Template<'a> {
         self.network(&mut job);
         self.share(&mut job, &volumes);
         Pod {
-            served_ports: BTreeSet::new(),
+            served_ports: SortedSet::new(),
             subdomain: spec.get("subdomain").text(),
             template: self,
             job,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use starling_api::{JobPriority, Quantity, RestartPolicy, TargetRequest};
 use starling_request::amount;
+use starling_sorted::SortedMap;
 
 use super::container::resource_name;
 use super::field::Field;
@@ -117,7 +118,7 @@ pub(super) fn budget(objects: &Objects<'_>, object: &Object<'_>, pods: &mut [Pod
             pod.template.object.name.to_owned(),
         )
     };
-    let mut counts = BTreeMap::<_, u32>::new();
+    let mut counts = SortedMap::<_, u32>::new();
     for pod in selected.iter().map(|at| &pods[*at]) {
         let count = counts.entry(workload(pod)).or_default();
         *count = count.saturating_add(pod.job.count);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use starling_api::Quantity;
+use starling_sorted::SortedMap;
 use starling_spec::options::Storage;
 
 use super::config::Files;
@@ -31,7 +32,7 @@ pub(super) enum Source {
 /// The volumes of a pod.
 #[derive(Default)]
 pub(super) struct Volumes<'a> {
-    pub(super) sources: BTreeMap<&'a str, Source>,
+    pub(super) sources: SortedMap<&'a str, Source>,
     /// The constraints of the PersistentVolumes that the pod uses.
     pub(super) constraints: Vec<String>,
     /// The volume of each claim, with the name that it had before claims were scoped.
@@ -162,7 +163,7 @@ impl<'a> Volumes<'a> {
 
 /// Gives each claim one volume. Its name depends on whether a workload states its namespace.
 pub(super) fn unite_claims(pods: &mut [Pod<'_>]) {
-    let mut chosen = BTreeMap::new();
+    let mut chosen = SortedMap::new();
     for pod in pods.iter().filter(|it| it.template.object.has_namespace) {
         let namespace = pod.template.object.namespace;
         chosen.extend(

@@ -1,6 +1,7 @@
 //! The kinds that become jobs.
 
 use starling_api::{OverlapPolicy, RestartPolicy, RunsOn, UpdateOrder, UpdateRequest};
+use starling_sorted::Order as _;
 use starling_spec::sharing::SetMember;
 use starling_spec::{After, Condition};
 
@@ -313,7 +314,7 @@ pub(super) fn order_hooks(pods: &mut [Pod<'_>]) {
             _ => (0, 0),
         }
     };
-    pods.sort_by_cached_key(phase);
+    pods.order_by_cached_key(phase);
     let phases: Vec<_> = pods.iter().map(phase).collect();
     for index in 0..pods.len() {
         let is_awaited = |at: &usize| {

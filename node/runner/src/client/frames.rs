@@ -67,9 +67,10 @@ fn weight(launch: &Launch) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
     use starling_wire::{JobId, Outcome, TaskId};
-    use std::collections::BTreeMap;
 
     fn launch(index: u32) -> Launch {
         Launch {

@@ -7,7 +7,6 @@ mod frames;
 mod link;
 mod tracker;
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,6 +16,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
+use starling_sorted::SortedMap;
 use starling_wire::{Epoch, Outcome, TaskId};
 use tokio::net::UnixStream;
 use tokio::sync::{Notify, mpsc, watch};
@@ -323,7 +323,7 @@ struct State {
     has_contexts: bool,
     can_isolate: bool,
     /// The unanswered requests, at most one for each task.
-    context_requests: BTreeMap<Key, watch::Sender<Option<TaskContext>>>,
+    context_requests: SortedMap<Key, watch::Sender<Option<TaskContext>>>,
 }
 
 impl State {

@@ -1,8 +1,7 @@
 //! Tracks the requests and reports of each task. It does no I/O: it filters duplicate reports, and computes the
 //! requests for a replacement runner.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::Outcome;
 
 use crate::launch::{Allocation, ExecEvent, Launch, TaskLimits};
@@ -44,7 +43,7 @@ impl From<Stage> for TrackedTask {
 /// All tasks, from their first request to their acknowledged exit.
 #[derive(Debug, Default)]
 pub(super) struct TaskTracker {
-    tasks: BTreeMap<Key, TrackedTask>,
+    tasks: SortedMap<Key, TrackedTask>,
     /// The main PIDs of running tasks.
     pids: TaskPids,
 }
@@ -175,7 +174,7 @@ impl TaskTracker {
     ) -> (Vec<ExecEvent>, Vec<Request>) {
         let mut events = Vec::new();
         let mut acknowledged = Vec::new();
-        let present: BTreeSet<Key> = allocations
+        let present: SortedSet<Key> = allocations
             .iter()
             .map(|allocation| (allocation.task, allocation.epoch))
             .collect();
@@ -230,6 +229,8 @@ impl TaskTracker {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
     use starling_wire::jobs::Progress;
     use starling_wire::{JobId, TaskId};

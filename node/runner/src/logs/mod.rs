@@ -12,12 +12,12 @@ pub(crate) mod reserve;
 pub(crate) mod retained;
 mod times;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{Epoch, JobId, TaskId};
 
 use crate::paths;
@@ -292,17 +292,17 @@ fn latest(dir: &Path, task: TaskId) -> Result<Option<Epoch>, LogError> {
 }
 
 /// The tasks of a job that have a log below `dir`, each with its latest such placement.
-pub fn placements(dir: &Path, job: JobId) -> Result<BTreeMap<u32, Epoch>, LogError> {
+pub fn placements(dir: &Path, job: JobId) -> Result<SortedMap<u32, Epoch>, LogError> {
     // Later epochs replace earlier ones.
-    let mut latest = BTreeMap::new();
+    let mut latest = SortedMap::new();
     latest.extend(attempts(dir, job)?);
     Ok(latest)
 }
 
 /// The task index and epoch of each placement of a job that has a log below `dir`.
-pub fn attempts(dir: &Path, job: JobId) -> Result<BTreeSet<(u32, Epoch)>, LogError> {
+pub fn attempts(dir: &Path, job: JobId) -> Result<SortedSet<(u32, Epoch)>, LogError> {
     let path = dir.join(paths::job_logs(job));
-    let mut found = BTreeSet::new();
+    let mut found = SortedSet::new();
     let entries = match fs::read_dir(&path) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(found),

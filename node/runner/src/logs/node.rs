@@ -1,11 +1,11 @@
 //! The logs of all tasks that ran on a node: retention, and a record of removed logs.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use parking_lot::{Mutex, MutexGuard};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobId, TaskId};
 use tokio::task::{JoinHandle, spawn_blocking};
 
@@ -36,7 +36,7 @@ struct State {
 
 impl Logs {
     /// Scans the logs below the executors' directory. Those of `running` tasks do not count towards the limits.
-    pub async fn open(dir: &Path, bounds: (u64, u64), running: BTreeSet<Key>) -> Self {
+    pub async fn open(dir: &Path, bounds: (u64, u64), running: SortedSet<Key>) -> Self {
         let removed = Removed::open(dir);
         let retained = RetainedLogs::default();
         let logs = Self {
@@ -83,20 +83,20 @@ impl Logs {
     }
 
     /// The jobs with retained or removed logs, each with the time of its last write.
-    pub fn jobs(&self) -> BTreeMap<JobId, SystemTime> {
+    pub fn jobs(&self) -> SortedMap<JobId, SystemTime> {
         let state = self.shared.state();
         let removed = state
             .removed
             .jobs()
             .map(|job| (job, SystemTime::UNIX_EPOCH));
-        let mut jobs: BTreeMap<JobId, SystemTime> = removed.collect();
+        let mut jobs: SortedMap<JobId, SystemTime> = removed.collect();
         jobs.extend(state.retained.jobs());
         jobs
     }
 
     /// Removes all logs and records of jobs that are gone and have no running task on this node. Also restores the disk
     /// reserve, which a full disk may have used up.
-    pub async fn forget(&self, jobs: BTreeSet<JobId>) {
+    pub async fn forget(&self, jobs: SortedSet<JobId>) {
         let done = self.in_background(move |shared, state| {
             shared.reserve_space();
             if !jobs.is_empty() {

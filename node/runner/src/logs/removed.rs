@@ -1,12 +1,12 @@
 //! Records which tasks had their output removed, to distinguish them from tasks without output. Task indexes are stored
 //! per job as ranges, because tasks that start together finish together. The file has one line per removal.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use starling_replace::{Durability, replace};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobId, TaskId};
 
 use crate::paths;
@@ -24,7 +24,7 @@ type Range = (u32, u32);
 pub(super) struct Removed {
     path: PathBuf,
     file: Option<File>,
-    jobs: BTreeMap<JobId, Vec<Range>>,
+    jobs: SortedMap<JobId, Vec<Range>>,
     ranges: usize,
     lines: usize,
 }
@@ -35,7 +35,7 @@ impl Removed {
         let mut removed = Self {
             path: root.join(paths::REMOVED),
             file: None,
-            jobs: BTreeMap::new(),
+            jobs: SortedMap::new(),
             ranges: 0,
             lines: 0,
         };
@@ -77,7 +77,7 @@ impl Removed {
     }
 
     /// Drops the records of jobs that are gone.
-    pub(super) fn forget(&mut self, jobs: &BTreeSet<JobId>) {
+    pub(super) fn forget(&mut self, jobs: &SortedSet<JobId>) {
         let before = self.jobs.len();
         self.jobs.retain(|job, _| !jobs.contains(job));
         if self.jobs.len() < before {

@@ -1,11 +1,12 @@
 //! Retention of the logs of finished tasks. The oldest are removed first. Only the last attempts of a task are kept, so
 //! that a crash loop does not displace the logs of other tasks.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_wire::{Epoch, JobId, TaskId};
 
 use crate::paths;
@@ -39,7 +40,7 @@ struct Entry {
 pub(crate) struct RetainedLogs {
     retained: VecDeque<Entry>,
     /// The keys of `retained`.
-    keys: BTreeSet<Key>,
+    keys: SortedSet<Key>,
     bytes: u64,
 }
 
@@ -90,8 +91,8 @@ impl RetainedLogs {
     }
 
     /// Finds the logs that earlier runs left below `root`, except those of `running` tasks.
-    pub(crate) fn scan(&mut self, root: &Path, running: &BTreeSet<Key>) {
-        let mut found: BTreeMap<Key, Entry> = BTreeMap::new();
+    pub(crate) fn scan(&mut self, root: &Path, running: &SortedSet<Key>) {
+        let mut found: SortedMap<Key, Entry> = SortedMap::new();
         for job_dir in fs::read_dir(root.join(paths::LOGS)).into_iter().flatten() {
             let Ok(job_dir) = job_dir else { continue };
             let name = job_dir.file_name();
@@ -117,7 +118,7 @@ impl RetainedLogs {
         let newer = std::mem::take(&mut self.retained);
         found.retain(|key, _| !running.contains(key) && !self.keys.contains(key));
         let mut found: Vec<Entry> = found.into_values().collect();
-        found.sort_by_key(|entry| entry.at);
+        found.order_by_key(|entry| entry.at);
         self.retained = found.into_iter().chain(newer).collect();
         self.recount();
     }
@@ -138,8 +139,8 @@ impl RetainedLogs {
     }
 
     /// The jobs that have logs, each with the time of its last write.
-    pub(crate) fn jobs(&self) -> BTreeMap<JobId, SystemTime> {
-        let mut jobs = BTreeMap::new();
+    pub(crate) fn jobs(&self) -> SortedMap<JobId, SystemTime> {
+        let mut jobs = SortedMap::new();
         for entry in &self.retained {
             let at = jobs.entry(entry.key.0.job).or_insert(entry.at);
             *at = entry.at.max(*at);
@@ -148,7 +149,7 @@ impl RetainedLogs {
     }
 
     /// Removes all logs of jobs that have no running task on this node.
-    pub(crate) fn forget(&mut self, root: &Path, jobs: &BTreeSet<JobId>) {
+    pub(crate) fn forget(&mut self, root: &Path, jobs: &SortedSet<JobId>) {
         for job in jobs {
             let _ = fs::remove_dir_all(root.join(paths::job_logs(*job)));
         }
@@ -230,7 +231,7 @@ mod tests {
         write(2, "1.1.err", 3);
         write(2, "stranger", 99);
         let mut logs = RetainedLogs::default();
-        logs.scan(root, &BTreeSet::new());
+        logs.scan(root, &SortedSet::new());
         assert_eq!((logs.retained.len(), logs.bytes), (3, 400));
         assert_eq!(logs.trim(root, 250, 10), [task(1, 0)]);
         assert!(!path(1, "").exists() && path(2, "0.1.out").exists());

@@ -15,7 +15,7 @@ mod user_spawners;
 mod watchdog;
 mod weights;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener;
@@ -25,6 +25,7 @@ use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
 use rustix::process::Pid;
+use starling_sorted::SortedMap;
 
 use super::Key;
 use super::daemon::Daemon;
@@ -83,16 +84,16 @@ pub(super) struct Runner {
     work: Workspace,
     tidying: bool,
     /// By whether their tasks are best-effort.
-    limiters: BTreeMap<bool, Limiter>,
+    limiters: SortedMap<bool, Limiter>,
     /// Whether [`Timer::Weigh`] is pending.
     is_weighing: bool,
     timers: Timers,
     kills: MemoryKills,
-    tasks: BTreeMap<Key, Entry>,
+    tasks: SortedMap<Key, Entry>,
     /// Opaque data per task, returned to the daemon after a restart.
-    notes: BTreeMap<Key, Vec<u8>>,
+    notes: SortedMap<Key, Vec<u8>>,
     /// Lease expiry times, in nanoseconds of the monotonic clock.
-    leases: BTreeMap<Key, u64>,
+    leases: SortedMap<Key, u64>,
     /// Whether messages to the watchdog are still buffered.
     watchdog_behind: bool,
     watchdog: Watchdog,
@@ -126,7 +127,7 @@ impl Runner {
         watch(&epoll, &listener, LISTENER)?;
         watch(&epoll, signals.pipe(), SIGNALS)?;
         let now = clock::now();
-        let mut tasks = BTreeMap::new();
+        let mut tasks = SortedMap::new();
         for (key, known) in memory.tasks {
             if let JournaledTask::Ended(outcome) = known {
                 tasks.insert(key, Entry::Ended(outcome));
@@ -148,7 +149,7 @@ impl Runner {
             janitor: Janitor::start()?,
             work: Workspace::new(),
             tidying: false,
-            limiters: BTreeMap::new(),
+            limiters: SortedMap::new(),
             is_weighing: false,
             timers: Timers::default(),
             kills: MemoryKills::new(now),
@@ -156,8 +157,8 @@ impl Runner {
             ended: tasks.keys().copied().collect(),
             ended_count: tasks.len(),
             tasks,
-            notes: BTreeMap::new(),
-            leases: BTreeMap::new(),
+            notes: SortedMap::new(),
+            leases: SortedMap::new(),
             watchdog_behind: false,
             watchdog: Watchdog::default(),
             leftovers: Leftovers::default(),

@@ -2,11 +2,12 @@
 //! retention itself. It also moves running tasks to their control groups. It has its own thread, because these
 //! operations may be slow and the runner's loop must not block.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
+
+use starling_sorted::{SortedMap, SortedSet};
 
 use super::{Key, marks};
 use crate::cgroup::{GROUP_PREFIX, TaskGroup};
@@ -25,7 +26,7 @@ const MOVE_ROUNDS: usize = 8;
 enum Chore {
     Tree(PathBuf),
     Group(TaskGroup),
-    Move(BTreeMap<u64, Vec<PathBuf>>),
+    Move(SortedMap<u64, Vec<PathBuf>>),
     Logs(Key),
     Bounds(Option<(u64, u64)>),
     Done(SyncSender<()>),
@@ -59,7 +60,7 @@ impl Janitor {
     }
 
     /// Moves the processes with each mark to the groups of these `cgroup.procs` files.
-    pub(super) fn move_to_groups(&self, moves: BTreeMap<u64, Vec<PathBuf>>) {
+    pub(super) fn move_to_groups(&self, moves: SortedMap<u64, Vec<PathBuf>>) {
         let _ = self.chores.send(Chore::Move(moves));
     }
 
@@ -83,9 +84,9 @@ impl Janitor {
 }
 
 /// Scans all processes, because commands that run inside a task are not descendants of the runner.
-fn move_processes(moves: &BTreeMap<u64, Vec<PathBuf>>) {
+fn move_processes(moves: &SortedMap<u64, Vec<PathBuf>>) {
     // The runner carries a task's mark while it starts that task.
-    let mut seen = BTreeSet::from([std::process::id()]);
+    let mut seen = SortedSet::from([std::process::id()]);
     for _ in 0..MOVE_ROUNDS {
         let mut has_moved = false;
         for pid in procfs::pids().into_iter().filter(|pid| seen.insert(*pid)) {

@@ -2,12 +2,12 @@
 //! it must survive the death of the process but not a power failure, which no task survives. A record consists of its
 //! length, a checksum and CBOR. Reading stops at the first incomplete or corrupt record.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use starling_sorted::SortedMap;
 use starling_wire::{Epoch, Outcome, TaskId, codec};
 
 use super::Key;
@@ -53,7 +53,7 @@ pub(super) struct JournalState {
     /// The boot id of the machine at that time.
     pub(super) boot: String,
     /// The tasks, without those whose end was acknowledged.
-    pub(super) tasks: BTreeMap<Key, JournaledTask>,
+    pub(super) tasks: SortedMap<Key, JournaledTask>,
 }
 
 impl JournalState {

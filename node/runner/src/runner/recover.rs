@@ -2,11 +2,11 @@
 //! it provably belongs to the task: its PID and start time were recorded during this boot, or it carries the task's
 //! mark.
 
-use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Signal, kill_process_group};
+use starling_sorted::SortedSet;
 
 use super::journal::{JournalState, JournaledTask};
 use super::marks;
@@ -91,11 +91,11 @@ pub(crate) fn kill_all(tasks: &[StartedTask], timeout: Duration) -> bool {
 }
 
 /// Kills every process that carries one of these marks, and its descendants.
-fn sweep(marks: &BTreeSet<u64>) -> Vec<u32> {
+fn sweep(marks: &SortedSet<u64>) -> Vec<u32> {
     let is_alive = |pid: &u32| procfs::stat(*pid).is_some_and(|stat| !stat.zombie);
     let is_marked = |pid: &u32| marks::read(*pid).is_some_and(|mark| marks.contains(&mark));
     let marked = procfs::pids().into_iter().filter(is_marked);
-    let found: BTreeSet<u32> = marked.flat_map(procfs::Tree::of).filter(is_alive).collect();
+    let found: SortedSet<u32> = marked.flat_map(procfs::Tree::of).filter(is_alive).collect();
     for pid in &found {
         procfs::signal(*pid, Signal::KILL);
     }

@@ -1,8 +1,9 @@
 //! The runner's timers, in one ordered map. Timers are never cancelled. A handler checks whether its timer is still
 //! relevant.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+
+use starling_sorted::SortedMap;
 
 use super::Key;
 
@@ -34,7 +35,7 @@ pub(super) enum Timer {
 /// The pending timers.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    pending: BTreeMap<(Instant, u64), Timer>,
+    pending: SortedMap<(Instant, u64), Timer>,
     made: u64,
 }
 

@@ -1,12 +1,13 @@
 //! The resources available to tasks: the runner's CPU set, and the CPU quota and memory limit of its control group and
 //! that group's ancestors. In a container, these define the node's capacity.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::thread::available_parallelism;
 use std::time::Duration;
+
+use starling_sorted::SortedSet;
 
 use crate::cgroup::Hierarchies;
 use crate::procfs;
@@ -22,7 +23,7 @@ pub(super) struct Limits {
     cpu_usage: Option<CpuUsage>,
     memory: Option<MemoryLimit>,
     /// The CPUs that tasks may run on; empty if unknown.
-    cpus: BTreeSet<usize>,
+    cpus: SortedSet<usize>,
     /// The sources of CPU and memory stall times for tasks.
     stalls: [StallSource; 2],
 }
@@ -152,7 +153,7 @@ impl StallSource {
     }
 }
 
-fn allowed_cpus(pid: u32) -> BTreeSet<usize> {
+fn allowed_cpus(pid: u32) -> SortedSet<usize> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let mut lines = status.lines();
     let list = lines.find_map(|line| line.strip_prefix("Cpus_allowed_list:"));
@@ -160,13 +161,13 @@ fn allowed_cpus(pid: u32) -> BTreeSet<usize> {
 }
 
 /// The CPUs on which the processes of a control group may run.
-fn group_cpus(group: &Path) -> Option<BTreeSet<usize>> {
+fn group_cpus(group: &Path) -> Option<SortedSet<usize>> {
     parse_cpus(&fs::read_to_string(group.join("cpuset.cpus.effective")).ok()?)
 }
 
 /// The numbers in a list such as `0-3,8`.
-fn parse_cpus(list: &str) -> Option<BTreeSet<usize>> {
-    let mut cpus = BTreeSet::new();
+fn parse_cpus(list: &str) -> Option<SortedSet<usize>> {
+    let mut cpus = SortedSet::new();
     for part in list.trim().split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let (first, last) = (first.parse().ok()?, last.parse::<usize>().ok()?);
@@ -259,7 +260,7 @@ mod tests {
 
     #[test]
     fn lists_of_cpus_are_read() {
-        assert_eq!(parse_cpus("\t0-2,5\n"), Some(BTreeSet::from([0, 1, 2, 5])));
+        assert_eq!(parse_cpus("\t0-2,5\n"), Some(SortedSet::from([0, 1, 2, 5])));
         assert_eq!((parse_cpus(""), parse_cpus("0-x")), (None, None));
     }
 

@@ -1,6 +1,6 @@
 //! Measures the containers of a task other than its main one.
 
-use std::collections::BTreeMap;
+use starling_sorted::SortedMap;
 
 use super::group::Group;
 use super::tasks::used_by;
@@ -11,7 +11,7 @@ use crate::procfs::Tree;
 #[derive(Debug, Default)]
 pub(super) struct Members {
     /// The control groups and the last CPU time of each container, by its first process.
-    running: BTreeMap<u32, (Option<Group>, u64)>,
+    running: SortedMap<u32, (Option<Group>, u64)>,
     /// The CPU time in nanoseconds, including that of containers that have exited.
     pub(super) cpu: u64,
     /// The working set in bytes.

@@ -15,11 +15,11 @@ mod tasks;
 mod transfers;
 mod trees;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use starling_placement::resources::Pressure;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{Epoch, TaskId};
 use sysinfo::{CpuRefreshKind, MemoryRefreshKind, RefreshKind, System};
 
@@ -96,7 +96,7 @@ pub struct Sensor {
     system: Option<System>,
     limits: Limits,
     /// The speed of each CPU by number, in thousandths of the fastest. Empty if all are alike.
-    speeds: BTreeMap<usize, u32>,
+    speeds: SortedMap<usize, u32>,
     own: OwnCpu,
     stalls: Stalls,
     contention: Contention,
@@ -128,7 +128,7 @@ impl Sensor {
             tasks: Tasks::default(),
             trees: Trees::default(),
             limits,
-            speeds: BTreeMap::new(),
+            speeds: SortedMap::new(),
             network: Network::new(),
             taken: clock::now(),
             last: HostSample::default(),
@@ -142,7 +142,7 @@ impl Sensor {
 
     /// Weights the capacity and usage of each CPU by its speed, in thousandths of the fastest. `speeds` is indexed by
     /// CPU number.
-    pub fn weigh_cpus(&mut self, speeds: BTreeMap<usize, u32>) {
+    pub fn weigh_cpus(&mut self, speeds: SortedMap<usize, u32>) {
         self.speeds = speeds;
     }
 
@@ -258,7 +258,7 @@ impl Sensor {
         };
         let known = Vec::from_iter(self.pids.iter().flat_map(TaskPids::all));
         // Containers are children of their runtime, not of the runner.
-        let mains = BTreeSet::from_iter(known.iter().map(|(_, pid)| *pid));
+        let mains = SortedSet::from_iter(known.iter().map(|(_, pid)| *pid));
         let children = Tree::children_of(runner).into_iter();
         let (mut parents, mut roots): (Vec<u32>, Vec<u32>) =
             children.partition(|pid| !mains.contains(pid) && is_spawner(*pid));
@@ -310,7 +310,7 @@ impl Sensor {
 
 /// The distinct names of cores, for example `Cortex-A55+Cortex-A76`.
 fn core_types<'a>(names: impl Iterator<Item = &'a str>) -> String {
-    let names: BTreeSet<&str> = names.map(str::trim).collect();
+    let names: SortedSet<&str> = names.map(str::trim).collect();
     Vec::from_iter(names).join("+")
 }
 

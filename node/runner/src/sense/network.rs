@@ -1,9 +1,10 @@
 //! Measures the utilization of the busiest physical interface with a known speed. One file provides the byte counters
 //! of all interfaces. The speeds are refreshed periodically.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
+
+use starling_sorted::SortedMap;
 
 use crate::procfs::Counters;
 
@@ -15,8 +16,8 @@ const LOOKUP_EVERY: u32 = 60;
 pub(super) struct Network {
     counters: Counters,
     /// Bytes per second of each physical interface whose speed is known.
-    speeds: BTreeMap<String, u64>,
-    before: BTreeMap<String, (u64, u64)>,
+    speeds: SortedMap<String, u64>,
+    before: SortedMap<String, (u64, u64)>,
     samples: u32,
 }
 
@@ -56,8 +57,8 @@ impl Network {
 }
 
 /// The physical interfaces whose driver knows their speed.
-fn speeds() -> BTreeMap<String, u64> {
-    let mut found = BTreeMap::new();
+fn speeds() -> SortedMap<String, u64> {
+    let mut found = SortedMap::new();
     for entry in fs::read_dir("/sys/class/net")
         .into_iter()
         .flatten()
@@ -76,9 +77,9 @@ fn speeds() -> BTreeMap<String, u64> {
     found
 }
 
-fn read(counters: &Counters, wanted: &BTreeMap<String, u64>) -> BTreeMap<String, (u64, u64)> {
+fn read(counters: &Counters, wanted: &SortedMap<String, u64>) -> SortedMap<String, (u64, u64)> {
     if wanted.is_empty() {
-        return BTreeMap::new();
+        return SortedMap::new();
     }
     let mut counted = parse(&counters.read().unwrap_or_default());
     counted.retain(|name, _| wanted.contains_key(name));
@@ -86,7 +87,7 @@ fn read(counters: &Counters, wanted: &BTreeMap<String, u64>) -> BTreeMap<String,
 }
 
 /// Bytes received and sent per interface.
-pub(super) fn parse(text: &str) -> BTreeMap<String, (u64, u64)> {
+pub(super) fn parse(text: &str) -> SortedMap<String, (u64, u64)> {
     let line = |line: &str| {
         let (name, numbers) = line.split_once(':')?;
         let numbers: Vec<&str> = numbers.split_whitespace().collect();
@@ -109,7 +110,7 @@ mod tests {
                     eth0: 189 7 0 0 0 0 0 0 586 4 0 0 0 0 0 0\nbad: 1\n";
         assert_eq!(
             parse(text),
-            BTreeMap::from([("eth0".to_owned(), (189, 586))])
+            SortedMap::from([("eth0".to_owned(), (189, 586))])
         );
     }
 }

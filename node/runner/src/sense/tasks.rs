@@ -4,10 +4,10 @@
 //! task causes some of that waiting itself, by having more threads than CPUs or by being throttled by its limit. Only
 //! the rest is contention.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::{Epoch, JobId, TaskId};
 
 use super::group::{Group, Throttling};
@@ -49,7 +49,7 @@ pub struct TaskCpu {
 }
 
 /// The jobs with sizing settings, each with the file whose read position is the progress of its tasks.
-pub type SizedJobs = BTreeMap<JobId, Option<String>>;
+pub type SizedJobs = SortedMap<JobId, Option<String>>;
 
 /// The resources that a task uses, including its sidecars.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ type Times = (u64, u64);
 struct Meter {
     total: TaskCpu,
     /// By thread.
-    threads: BTreeMap<u32, Times>,
+    threads: SortedMap<u32, Times>,
     /// The CPU time of its processes and their reaped children, in nanoseconds.
     used: u64,
     /// The sum of its threads' run times, in nanoseconds. It is more precise, but lacks short-lived threads.
@@ -104,7 +104,7 @@ struct Meter {
 /// Tracks the CPU time of all tasks.
 #[derive(Debug, Default)]
 pub(super) struct Tasks {
-    meters: BTreeMap<Key, Meter>,
+    meters: SortedMap<Key, Meter>,
 }
 
 impl Tasks {
@@ -293,7 +293,7 @@ impl Meter {
         };
         let meter = Self {
             total,
-            threads: BTreeMap::new(),
+            threads: SortedMap::new(),
             used: 0,
             ran: 0,
             throttled: Default::default(),
@@ -318,7 +318,7 @@ impl Meter {
 
     fn measure(
         &mut self,
-        threads: BTreeMap<u32, Times>,
+        threads: SortedMap<u32, Times>,
         used: u64,
         elapsed: Duration,
         cpus: f64,
@@ -348,7 +348,7 @@ impl Meter {
 }
 
 /// Run and wait times of threads between two samples. A new thread counts from its start.
-fn since(before: &BTreeMap<u32, Times>, now: &BTreeMap<u32, Times>) -> Times {
+fn since(before: &SortedMap<u32, Times>, now: &SortedMap<u32, Times>) -> Times {
     let each = now.iter().map(|(thread, (ran, waited))| {
         let (old_ran, old_waited) = before.get(thread).copied().unwrap_or_default();
         // The thread ID may have been reused.
@@ -361,7 +361,7 @@ fn since(before: &BTreeMap<u32, Times>, now: &BTreeMap<u32, Times>) -> Times {
     })
 }
 
-fn threads_of(processes: &[u32], most: usize) -> BTreeMap<u32, Times> {
+fn threads_of(processes: &[u32], most: usize) -> SortedMap<u32, Times> {
     let threads = processes
         .iter()
         .flat_map(|pid| {
@@ -452,7 +452,7 @@ mod tests {
 
     #[test]
     fn threads_come_and_go_between_samples() {
-        let sample = |all: &[(u32, u64, u64)]| -> BTreeMap<u32, Times> {
+        let sample = |all: &[(u32, u64, u64)]| -> SortedMap<u32, Times> {
             all.iter()
                 .map(|(n, ran, waited)| (*n, (*ran, *waited)))
                 .collect()

@@ -1,10 +1,10 @@
 //! The processes of each task. A tree is read again only after one of its processes has run, because nothing else changes
 //! its members or their counters. That check costs one system call per process.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nix::time::ClockId;
+use starling_sorted::SortedMap;
 
 use super::MAX_PROCESSES;
 use crate::procfs::{self, Tree};
@@ -64,7 +64,7 @@ pub(super) fn ticks_of(processes: &[u32]) -> u64 {
 
 /// The trees, by their roots.
 #[derive(Debug, Default)]
-pub(super) struct Trees(pub(super) BTreeMap<u32, Processes>);
+pub(super) struct Trees(pub(super) SortedMap<u32, Processes>);
 
 impl Trees {
     /// Reads the trees of these roots, up to [`MAX_PROCESSES`] in total.

@@ -10,6 +10,8 @@
 
 use std::time::Duration;
 
+use starling_sorted::Order as _;
+
 use super::stats::Sample;
 use super::workload::Spec;
 use super::{Check, Job, Size};
@@ -99,7 +101,7 @@ fn measure(
             jobs.push((launched, job.at, ended, job.tasks[0].as_secs_f64()));
         }
     }
-    jobs.sort_by_key(|job| job.0);
+    jobs.order_by_key(|job| job.0);
     jobs.truncate(counted);
     let response: f64 = jobs.iter().map(|job| (job.2 - job.1).as_secs_f64()).sum();
     let longest: f64 = jobs.iter().map(|job| job.3).sum();

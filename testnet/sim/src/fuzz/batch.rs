@@ -1,10 +1,10 @@
 //! A batch job with limits that is retried, a pool that is resized, and a framework with offers, under faults.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::RngExt;
 use starling_engine::{BatchCommand, Command, JobState};
+use starling_sorted::SortedMap;
 use starling_wire::{JobId, JobSpec, Restart};
 
 use super::Seen;
@@ -20,7 +20,7 @@ struct Drivers {
     framework: JobId,
     demand: u32,
     /// Number of launches that were requested for each task.
-    launches: BTreeMap<u32, usize>,
+    launches: SortedMap<u32, usize>,
 }
 
 fn command(millis: u32) -> Vec<String> {
@@ -96,7 +96,7 @@ impl Run {
             pool: submit(pool)?,
             framework: submit(framework)?,
             demand: 0,
-            launches: BTreeMap::new(),
+            launches: SortedMap::new(),
         })
     }
 

@@ -1,10 +1,10 @@
 //! Checks that run after the faults have ended.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use starling_engine::{Engine, EventKind, JobState};
+use starling_sorted::SortedSet;
 use starling_wire::{JobId, NodeId, TaskId};
 
 use super::FaultProfile;
@@ -105,7 +105,7 @@ impl Run {
     /// Checks that no node announces a result twice. If no node can be wrongly marked dead, only one node may announce
     /// it.
     fn check_announced_once(&self, id: JobId) -> Result<(), String> {
-        let mut announced: BTreeSet<(Option<NodeId>, Option<TaskId>)> = BTreeSet::new();
+        let mut announced: SortedSet<(Option<NodeId>, Option<TaskId>)> = SortedSet::new();
         for (at, by, event) in &self.world.events {
             let ends = matches!(event.kind, EventKind::JobFinished | EventKind::TaskEnded);
             if !ends || event.job != Some(id) {

@@ -11,6 +11,7 @@ use std::{fs, io};
 use clap::Parser;
 use parking_lot::Mutex;
 use serde::Serialize;
+use starling_sorted::SortedMap;
 
 use super::mixed::{self, Plan, Report};
 use super::{FaultProfile, Seen, play};
@@ -125,7 +126,7 @@ struct Line {
     #[serde(skip_serializing_if = "Option::is_none")]
     coverage: Option<Report>,
     #[serde(skip)]
-    digests: BTreeMap<u64, u64>,
+    digests: SortedMap<u64, u64>,
 }
 
 impl Line {

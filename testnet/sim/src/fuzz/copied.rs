@@ -2,13 +2,13 @@
 //! after `lost_after`, and one home remains in the end. Both volumes always hold data from the same point in time, also
 //! after the home has lost one of them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::RngExt;
 use starling_engine::{Command, Target};
 use starling_gossip::MemberState;
 use starling_placement::Resources;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{CopyPolicy, JobId, JobSpec, NodeId, Restart, Time, VolumeHome};
 
 use super::Seen;
@@ -27,9 +27,9 @@ struct Watch {
     /// The latest authoritative home, with its term.
     last: Option<(u32, NodeId)>,
     /// Every node that any node has recorded as the home.
-    homes: BTreeSet<NodeId>,
+    homes: SortedSet<NodeId>,
     /// The last time that each node saw the current home alive.
-    seen: BTreeMap<NodeId, Time>,
+    seen: SortedMap<NodeId, Time>,
 }
 
 impl Run {

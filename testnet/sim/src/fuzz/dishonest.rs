@@ -6,7 +6,6 @@ mod forger;
 mod mutate;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +15,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha12Rng;
 use starling_engine::trust::Roster;
 use starling_engine::{Command, Engine, JobState, Target};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::job::Partition;
 use starling_wire::{JobId, JobSpec, NodeId, Restart, TaskId, Time};
 
@@ -39,9 +39,9 @@ struct Signed {
 struct Expected {
     liar: NodeId,
     roster: Arc<Roster>,
-    jobs: BTreeMap<JobId, Signed>,
+    jobs: SortedMap<JobId, Signed>,
     /// The jobs that the liar owns or was asked to host.
-    exempt: BTreeSet<JobId>,
+    exempt: SortedSet<JobId>,
 }
 
 impl Run {
@@ -74,8 +74,8 @@ impl Run {
         let mut expected = Expected {
             liar,
             roster: Arc::clone(engine.roster()),
-            jobs: BTreeMap::new(),
-            exempt: BTreeSet::new(),
+            jobs: SortedMap::new(),
+            exempt: SortedSet::new(),
         };
         let mut forger = Forger::new(liar, ChaCha12Rng::from_rng(&mut self.rng));
         for burst in 0..BURSTS {
@@ -162,7 +162,7 @@ impl Run {
     }
 
     fn check_unchanged(&self, expected: &Expected) -> Result<(), String> {
-        let (mut problems, mut changed) = (String::new(), BTreeSet::new());
+        let (mut problems, mut changed) = (String::new(), SortedSet::new());
         for node in self.nodes.iter().filter(|node| **node != expected.liar) {
             let engine = self.world.engine(*node).ok_or("an honest node has left")?;
             let checks = [

@@ -1,12 +1,12 @@
 //! One fuzz run: submit jobs while injecting faults, then end the faults and check the result.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha12Rng;
 use starling_engine::{Command, Reply, RequestId};
 use starling_placement::{Capability, Resources};
+use starling_sorted::SortedSet;
 use starling_wire::job::Partition;
 use starling_wire::{JobId, JobSpec, NodeId, Outcome};
 
@@ -292,8 +292,8 @@ impl Run {
     }
 
     /// The acknowledged jobs. Omits a job that was acknowledged with a single replica if that node was destroyed.
-    pub(super) fn jobs(&self) -> BTreeSet<JobId> {
-        let mut jobs = BTreeSet::new();
+    pub(super) fn jobs(&self) -> SortedSet<JobId> {
+        let mut jobs = SortedSet::new();
         for (request, node) in &self.submissions {
             if let Some(Ok(Reply::Submitted { job, copies })) = self.world.replies.get(request)
                 && (*copies > 1 || !self.lost.contains(node))

@@ -1,13 +1,13 @@
 //! A service that was not stopped has its replicas after the last fault, all of one version. This is checked after
 //! partitions that outlast the timeouts of updates and the retention of records, and after dependencies have disappeared.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 use starling_engine::{Command, Engine, Job, JobState, Target};
+use starling_sorted::SortedSet;
 use starling_wire::after::{After, Condition};
 use starling_wire::{JobId, JobSpec, NodeId, Restart};
 
@@ -71,7 +71,7 @@ impl Run {
         let known = engines.flat_map(Engine::jobs).map(|job| job.id);
         let now = self.world.now();
         let mut text = format!("at {now} no version has all replicas, or several have some:");
-        for id in known.chain(running(&self.world)).collect::<BTreeSet<_>>() {
+        for id in known.chain(running(&self.world)).collect::<SortedSet<_>>() {
             let runs = running(&self.world).filter(|job| *job == id).count();
             let _ = write!(text, "\n{runs} tasks of {id} run:{}", self.describe_job(id));
             for job in self

@@ -1,7 +1,6 @@
 //! Three projects share a small cluster with all kinds of jobs, under faults and drains. The simulator checks the invariants
 //! of sharing throughout. After the faults, every job must finish and every service must have its replicas.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -10,6 +9,7 @@ use rand_chacha::ChaCha12Rng;
 use starling_engine::{Command, Job};
 use starling_placement::items::{self, WHOLE};
 use starling_placement::{Capability, Priority, Resources};
+use starling_sorted::SortedSet;
 use starling_wire::{JobId, JobSpec, NodeId, Restart};
 
 use super::Seen;
@@ -138,7 +138,7 @@ fn are_services_settled(world: &World) -> bool {
             } else {
                 job.wanted() as usize
             };
-            let is_apart = hosts.iter().collect::<BTreeSet<_>>().len() == hosts.len();
+            let is_apart = hosts.iter().collect::<SortedSet<_>>().len() == hosts.len();
             job.is_updating() && job.update.given_up
                 || hosts.len() == wanted && (is_apart || !job.spec.sharing.has_affinity())
         })

@@ -1,12 +1,12 @@
 //! One partition, with tasks that fail or succeed on only one side. The results are checked against the documented
 //! behaviour of `restart` and `reconcile`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::RngExt;
 use starling_engine::{Command, Job, Target, Task, TaskState};
 use starling_placement::Resources;
+use starling_sorted::SortedMap;
 use starling_wire::job::{Partition, Reconcile};
 use starling_wire::{Epoch, JobId, JobSpec, NodeId, Outcome, Restart, TaskId, Time};
 
@@ -30,7 +30,7 @@ struct Instance {
 }
 
 /// The instances that were running when the partition healed and were known to their side's acting owner.
-type Instances = BTreeMap<TaskId, Vec<Instance>>;
+type Instances = SortedMap<TaskId, Vec<Instance>>;
 
 impl Run {
     /// A job whose tasks may exit with a different code if they cannot reach a certain machine.
@@ -156,7 +156,7 @@ impl Run {
             let machines = self.world.machines.iter();
             let running = machines.flat_map(|machine| &machine.tasks);
             let running = running.filter(|(task, runs)| task.job == id && runs.ended.is_none());
-            let mut counts: BTreeMap<TaskId, u32> = BTreeMap::new();
+            let mut counts: SortedMap<TaskId, u32> = SortedMap::new();
             running.for_each(|(task, _)| *counts.entry(*task).or_default() += 1);
             if let Some((task, _)) = counts.iter().find(|(_, count)| **count > 1) {
                 let (seen, history) = (self.describe_job(id), self.history(id, Some(*task)));

@@ -2,7 +2,6 @@
 //! under faults. The simulator checks the invariants of sizing throughout. After the faults, every job must finish, and
 //! every service must answer with the replicas that it wants.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -11,6 +10,7 @@ use rand_chacha::ChaCha12Rng;
 use starling_engine::sizing::{SizingCommand, TargetState};
 use starling_engine::{Command, Job, Target};
 use starling_placement::Amounts;
+use starling_sorted::SortedSet;
 use starling_wire::sizing::{AUTO_CPU, AUTO_MEMORY, Bounds, PerformanceTarget};
 use starling_wire::{JobId, Restart, Sizing, TaskId};
 
@@ -101,7 +101,7 @@ fn services(world: &World) -> impl Iterator<Item = &Job> {
 fn is_settled(world: &World) -> bool {
     let tasks = world.machines.iter().flat_map(|machine| &machine.tasks);
     let running = tasks.filter(|(_, runs)| runs.ended.is_none());
-    let (mut names, mut wanted) = (BTreeSet::new(), 0);
+    let (mut names, mut wanted) = (SortedSet::new(), 0);
     let is_complete = services(world).all(|job| {
         wanted += job.wanted() as usize;
         names.insert(&job.spec.name)

@@ -2,9 +2,9 @@
 
 mod handlers;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::Time;
 
 use crate::case::FaultKind;
@@ -30,7 +30,7 @@ pub(super) struct Attempt {
 /// Scheduled actions, ordered by time and then by insertion.
 #[derive(Default)]
 pub(crate) struct Agenda {
-    todo: BTreeMap<(Time, u64), Todo>,
+    todo: SortedMap<(Time, u64), Todo>,
     made: u64,
     /// Sampling interval. `None` disables sampling.
     pub(super) every: Option<Duration>,

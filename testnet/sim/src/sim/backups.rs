@@ -1,7 +1,6 @@
 //! Disks that go back in time.
 
-use std::collections::BTreeMap;
-
+use starling_sorted::SortedMap;
 use starling_wire::{Digest, NodeId};
 
 use super::{VolumeDir, World};
@@ -9,9 +8,9 @@ use super::{VolumeDir, World};
 /// The content of a machine's disk. The default is an empty disk.
 #[derive(Clone, Default)]
 pub(crate) struct Backup {
-    rows: BTreeMap<Vec<u8>, Vec<u8>>,
-    volumes: BTreeMap<String, VolumeDir>,
-    copies: BTreeMap<Digest, VolumeDir>,
+    rows: SortedMap<Vec<u8>, Vec<u8>>,
+    volumes: SortedMap<String, VolumeDir>,
+    copies: SortedMap<Digest, VolumeDir>,
 }
 
 impl World {

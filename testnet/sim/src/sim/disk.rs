@@ -2,11 +2,11 @@
 
 mod handlers;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::{Rng, RngExt};
 use starling_engine::{GroupCommit, Transaction};
+use starling_sorted::SortedMap;
 use starling_wire::Time;
 
 /// Interval at which a stalled disk is checked for recovery.
@@ -29,7 +29,7 @@ pub enum Condition {
 /// A machine's disk. Unsynced writes are lost in a crash.
 pub struct Disk {
     /// The synced rows.
-    pub rows: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub rows: SortedMap<Vec<u8>, Vec<u8>>,
     /// Minimum and maximum sync time.
     pub sync: (Duration, Duration),
     /// Multiplier of the sync time.
@@ -48,7 +48,7 @@ pub struct Disk {
 impl Disk {
     pub(super) fn new(sync: (Duration, Duration)) -> Self {
         Self {
-            rows: BTreeMap::new(),
+            rows: SortedMap::new(),
             sync,
             slow: 1.0,
             condition: Condition::Healthy,

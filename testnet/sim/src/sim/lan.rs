@@ -1,7 +1,7 @@
 //! The link layer for floating addresses. A kernel answers for its addresses until they expire, even without a daemon.
 
 use core::net::IpAddr;
-use std::collections::{BTreeMap, BTreeSet};
+use starling_sorted::{SortedMap, SortedSet};
 use std::time::Duration;
 
 use rand::RngExt as _;
@@ -27,13 +27,13 @@ pub struct Lan {
     /// Whether partitions drop only IP packets, as a firewall does.
     pub ignores_partitions: bool,
     /// The addresses of a machine outside the cluster.
-    pub foreign: BTreeSet<IpAddr>,
+    pub foreign: SortedSet<IpAddr>,
     /// The machines that cannot add an address.
-    pub failing: BTreeSet<NodeId>,
+    pub failing: SortedSet<NodeId>,
     /// The expiry of each machine's addresses.
-    held: BTreeMap<(IpAddr, u32), Time>,
+    held: SortedMap<(IpAddr, u32), Time>,
     /// The last machine that announced each address, to which clients send their packets.
-    announced: BTreeMap<IpAddr, u32>,
+    announced: SortedMap<IpAddr, u32>,
 }
 
 impl Lan {
@@ -97,7 +97,7 @@ impl World {
                     has_carrier: true,
                 })
                 .collect(),
-            fixed: BTreeSet::new(),
+            fixed: SortedSet::new(),
             extended: held
                 .clone()
                 .filter(|(_, until)| **until > self.now + starling_engine::addresses::LIFETIME)

@@ -1,10 +1,11 @@
 //! Bookkeeping for a case's jobs: the nodes that accepted them, where their tasks ran, and their results.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::time::Duration;
 
 use starling_engine::{Command, CommandError, Event, EventKind, Input, Reply, RequestId};
 use starling_gossip::MemberState;
+use starling_sorted::SortedMap;
 use starling_wire::{JobId, JobSpec, NodeId, Outcome, TaskId, Time};
 
 use super::agenda::Attempt;
@@ -37,8 +38,8 @@ struct JobFate {
 #[derive(Default)]
 pub(super) struct AcceptedJobs {
     /// The finished jobs that a user has deleted.
-    pub(in crate::sim) removed: std::collections::BTreeSet<JobId>,
-    pub(super) jobs: BTreeMap<JobId, u32>,
+    pub(in crate::sim) removed: starling_sorted::SortedSet<JobId>,
+    pub(super) jobs: SortedMap<JobId, u32>,
     /// Number of destroyed machines.
     pub(super) destroyed: u32,
     /// Whether jobs are not added, so that nothing is checked.
@@ -46,7 +47,7 @@ pub(super) struct AcceptedJobs {
     /// Time of the last check that the jobs are on disk.
     pub(super) checked_at: Time,
     /// When an owner first showed each of the jobs as finished.
-    pub(super) finished: BTreeMap<JobId, Time>,
+    pub(super) finished: SortedMap<JobId, Time>,
     /// Times at which daemons were killed.
     pub(super) killed: Vec<(Time, NodeId)>,
     /// Times of disk writes that were not confirmed to the node's daemon.
@@ -66,10 +67,10 @@ pub(crate) struct Fates {
     by_id: HashMap<JobId, u32>,
     /// The jobs that existed before the case began.
     adopted: HashMap<JobId, u32>,
-    requests: BTreeMap<RequestId, Attempt>,
+    requests: SortedMap<RequestId, Attempt>,
     next_request: RequestId,
     /// The number of running instances of each task, and the time at which it last changed.
-    copies: BTreeMap<(u32, u32), (u32, Time)>,
+    copies: SortedMap<(u32, u32), (u32, Time)>,
     duplicate: Duration,
     pub(super) outages: Outages,
     pub(super) services: Services,
@@ -304,7 +305,7 @@ impl World {
     pub(super) fn adopt(&mut self, jobs: &[JobId]) {
         let fates = &mut self.fates;
         fates.adopted = jobs.iter().copied().zip(0..).collect();
-        let mut running: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+        let mut running: SortedMap<u32, Vec<u32>> = SortedMap::new();
         for (task, runs) in self.machines.iter().flat_map(|machine| &machine.tasks) {
             if let Some(job) = fates.job_of(*task, runs).filter(|_| runs.ended.is_none()) {
                 running.entry(job).or_default().push(task.index);

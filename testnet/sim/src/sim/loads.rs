@@ -2,13 +2,13 @@
 
 mod measure;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_engine::sizing::{MEASUREMENT_INTERVAL, Resize};
 use starling_placement::sizing::RequestCounts;
 use starling_placement::{Capability, Priority};
+use starling_sorted::SortedMap;
 use starling_wire::labels::INGRESS;
 use starling_wire::sizing::PerformanceTarget;
 use starling_wire::{Epoch, JobSpec, NodeId, TaskId, Time};
@@ -30,13 +30,13 @@ pub(super) type Placement = (u32, TaskId, Epoch);
 #[derive(Default)]
 pub(super) struct Loads {
     pub(super) list: Vec<Running>,
-    by_name: BTreeMap<String, usize>,
+    by_name: SortedMap<String, usize>,
     /// The machines with an ingress, each with the generation of its daemon at the last measurement.
     pub(super) ingresses: Vec<(u32, u32)>,
     /// The state of each machine. Empty in a world without workloads.
     pub(super) hosts: Vec<Host>,
     /// The placements that were out of service at the last measurement, each with the machine of its acting owner.
-    withdrawn: BTreeMap<(TaskId, Epoch), u32>,
+    withdrawn: SortedMap<(TaskId, Epoch), u32>,
 }
 
 #[derive(Clone, Copy)]
@@ -96,7 +96,7 @@ pub(super) struct Instance {
     /// The time that it has lost because it had fewer cores than it can use.
     lost: f64,
     /// The counts of each ingress when its daemon last started.
-    forgotten: BTreeMap<usize, RequestCounts>,
+    forgotten: SortedMap<usize, RequestCounts>,
     /// When it starts to compute or to answer.
     ready: Time,
 }
@@ -119,7 +119,7 @@ impl Instance {
             idle_cpu: 0.0,
             streams: 0,
             lost: 0.0,
-            forgotten: BTreeMap::new(),
+            forgotten: SortedMap::new(),
             ready,
         }
     }

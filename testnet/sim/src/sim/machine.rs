@@ -1,12 +1,12 @@
 //! A simulated machine: an engine, a clock, a disk that forgets what was not synced, and an executor
 //! that outlives the daemon.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 use starling_engine::{Engine, HostSample, Input, RecoveredTask};
 use starling_placement::Resources;
+use starling_sorted::{Order as _, SortedMap};
 use starling_wire::{NodeId, NodeStatic, TaskId, Time};
 
 use super::canary::Canary;
@@ -47,7 +47,7 @@ pub struct Machine {
     /// Inputs waiting for the next batch.
     pub(super) inbox: Vec<Input>,
     /// The executor's tasks. They survive a daemon crash, but not a machine crash.
-    pub tasks: BTreeMap<TaskId, Runs>,
+    pub tasks: SortedMap<TaskId, Runs>,
     /// CPU used by processes outside Starling, in millicores.
     pub foreign_cpu: u32,
     /// Offset applied to the wall clock during the run, in seconds.
@@ -75,7 +75,7 @@ impl Machine {
             life: 0,
             disk: Disk::new(spec.sync),
             volumes: Volumes::default(),
-            tasks: BTreeMap::new(),
+            tasks: SortedMap::new(),
             foreign_cpu: spec.foreign_cpu,
             clock_set: 0,
             paused: Time::ZERO,
@@ -244,7 +244,7 @@ pub struct Machines {
 
 impl Machines {
     pub(crate) fn new(mut list: Vec<Machine>) -> Self {
-        list.sort_by_key(|machine| machine.node);
+        list.order_by_key(|machine| machine.node);
         let index = (0..)
             .zip(&list)
             .map(|(at, machine)| (machine.node.head(), at))

@@ -1,11 +1,11 @@
 //! An oracle for class estimates: the true values with a random error, like those of a fully trained learner.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rand::SeedableRng;
 use rand_chacha::ChaCha12Rng;
 use starling_placement::{ClassId, Classes, Company, Contention, Origin, Speed};
+use starling_sorted::SortedMap;
 
 use crate::case::{Case, EstimateSource};
 use crate::truth::{self, Truth, log_normal};
@@ -14,8 +14,8 @@ use crate::truth::{self, Truth, log_normal};
 #[derive(Debug)]
 struct Oracle {
     truth: Arc<Truth>,
-    classes: BTreeMap<ClassId, u16>,
-    platforms: BTreeMap<String, u16>,
+    classes: SortedMap<ClassId, u16>,
+    platforms: SortedMap<String, u16>,
     /// `speed[class][platform]`, 1 on the best platform.
     speed: Vec<Vec<f64>>,
     /// Error factor of each class's loss next to each other class.
@@ -57,7 +57,7 @@ pub(super) fn with_error(truth: Arc<Truth>, error: f64, seed: u64) -> Arc<dyn Cl
         .into_iter()
         .map(|(name, at)| (ClassId::of(&name), at))
         .collect();
-    let platforms: BTreeMap<String, u16> = index(&truth.platforms).into_iter().collect();
+    let platforms: SortedMap<String, u16> = index(&truth.platforms).into_iter().collect();
     let general = general(&speed, truth.platforms.len());
     Arc::new(Oracle {
         classes,

@@ -1,7 +1,8 @@
 //! Measures failure detection time, task recovery time and service availability.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
+
+use starling_sorted::SortedMap;
 
 pub use starling_wire::Time;
 
@@ -13,8 +14,8 @@ type Key = (u32, u32);
 /// Machines that lost power, and the tasks whose only instance ran on them.
 #[derive(Debug, Default)]
 pub struct Outages {
-    down: BTreeMap<u32, Time>,
-    displaced: BTreeMap<Key, Time>,
+    down: SortedMap<u32, Time>,
+    displaced: SortedMap<Key, Time>,
     recovery: Recovery,
 }
 
@@ -65,14 +66,14 @@ struct Service {
     full: Duration,
     fewest: u32,
     /// Replicas that are down, and since when. `gap` is the longest outage of one replica.
-    down_since: BTreeMap<u32, Time>,
+    down_since: SortedMap<u32, Time>,
     gap: Duration,
 }
 
 /// All services.
 #[derive(Debug, Default)]
 pub struct Services {
-    by_job: BTreeMap<u32, Service>,
+    by_job: SortedMap<u32, Service>,
     /// The total number of running replicas after each change.
     totals: Vec<(Time, u32)>,
 }
@@ -87,7 +88,7 @@ impl Services {
             since: Time::ZERO,
             full: Duration::ZERO,
             fewest: replicas,
-            down_since: BTreeMap::new(),
+            down_since: SortedMap::new(),
             gap: Duration::ZERO,
         };
         self.by_job.insert(job, service);
@@ -127,7 +128,7 @@ impl Services {
     }
 
     /// The longest outage of a replica, for each service that had one.
-    pub(super) fn gaps(&self, now: Time) -> BTreeMap<u32, Duration> {
+    pub(super) fn gaps(&self, now: Time) -> SortedMap<u32, Duration> {
         let gaps = self
             .by_job
             .iter()

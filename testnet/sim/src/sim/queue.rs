@@ -1,9 +1,10 @@
 //! The world's event queue, ordered by time and then by insertion.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::{BinaryHeap, VecDeque};
 
 use starling_engine::{HostSample, Input};
+use starling_sorted::SortedMap;
 use starling_wire::{TaskId, Time};
 
 use super::agenda::Attempt;
@@ -116,7 +117,7 @@ pub(super) struct Queue {
     /// The last period whose keys are in the heap.
     soon: u64,
     /// The keys of later periods.
-    later: BTreeMap<u64, Vec<Key>>,
+    later: SortedMap<u64, Vec<Key>>,
     /// Events that lookahead has already inspected, in order.
     near: VecDeque<Key>,
     slab: Vec<Option<Queued>>,

@@ -1,6 +1,5 @@
 //! Runs a case on the production engine.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -8,6 +7,7 @@ use std::time::Duration;
 use starling_engine::{Config, Ranking};
 use starling_gossip::GossipConfig;
 use starling_placement::Policy;
+use starling_sorted::SortedMap;
 use starling_wire::{JobId, NodeId, Time};
 
 use super::agenda::{Attempt, Todo};
@@ -61,7 +61,7 @@ pub struct Finished {
     pub outcome: Outcome,
     pub replicas: Replicas,
     /// The longest outage of a replica, by the index of each service that had one.
-    pub gaps: BTreeMap<u32, Duration>,
+    pub gaps: SortedMap<u32, Duration>,
 }
 
 /// Like [`run`], optionally with a custom rule for ranking nodes.

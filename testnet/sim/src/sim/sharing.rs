@@ -6,12 +6,13 @@
 //! 4. No task starts or grows beyond its project's quota, unless the cluster has recently had a fault.
 //! 5. No member of a gang starts before the hosts of all members were locked.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_engine::{Command, Event, EventKind, Input, TaskState};
 use starling_placement::items::{self, WHOLE};
 use starling_placement::{Amounts, Priority, Resources, Share};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::jobs::JobMessage;
 use starling_wire::sharing::SharingMessage;
 use starling_wire::{JobId, JobSpec, Message, Outcome, Restart, TaskId, Time, decode_frame};
@@ -29,17 +30,17 @@ const QUOTA_DELAY: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Audit {
     /// The tasks that were preempted, and the tasks of which an instance has failed or is restarted whenever it exits.
-    preempted: BTreeSet<TaskId>,
-    exited: BTreeSet<TaskId>,
+    preempted: SortedSet<TaskId>,
+    exited: SortedSet<TaskId>,
     /// The claimant's share in each request to yield, by host, owner and request.
-    claimants: BTreeMap<(u32, u32, u64), Share>,
+    claimants: SortedMap<(u32, u32, u64), Share>,
     /// Each project's quota, and when it was set.
-    quotas: BTreeMap<String, (Amounts, Time)>,
+    quotas: SortedMap<String, (Amounts, Time)>,
     /// The projects whose quota was set while they had tasks.
     lowered: BTreeSet<String>,
     last_fault: Option<Time>,
     /// The most members of a gang that a machine has locked.
-    locked: BTreeMap<(JobId, String), u32>,
+    locked: SortedMap<(JobId, String), u32>,
 }
 
 /// The tasks that a machine's daemon accounts for.
@@ -120,7 +121,7 @@ impl World {
 
     fn overcommitment(&self, at: u32) -> Option<String> {
         let machine = self.machines.at(at);
-        let (mut requests, mut assigned) = (Resources::default(), BTreeMap::new());
+        let (mut requests, mut assigned) = (Resources::default(), SortedMap::new());
         for (task, Runs { spec, size, .. }) in accounted(machine) {
             if is_guaranteed(spec) {
                 requests = requests.plus(size);
@@ -165,7 +166,7 @@ impl World {
         }
         // A replica that is being moved counts once. No node knows whether a task has outlived its daemon.
         let tasks = self.live().flat_map(accounted);
-        let tasks: BTreeMap<_, _> = tasks
+        let tasks: SortedMap<_, _> = tasks
             .filter(|(_, runs)| runs.spec.project == spec.project && is_guaranteed(&runs.spec))
             .collect();
         let amounts = |spec: &JobSpec, size| Amounts::of_tasks(size, &spec.sharing.resources, 1);

@@ -8,13 +8,14 @@
 //! 5. Under constant load the count settles. Jobs without sizing settings or stages cause no sizing messages but the
 //!    counts of their requests.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use starling_engine::declared::Change;
 use starling_engine::sizing::{MEASUREMENT_INTERVAL, Resize, SizingCommand};
 use starling_engine::{Command, Event, EventKind, Input, Job, JobState};
 use starling_placement::{Priority, Resources};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::jobs::JobMessage;
 use starling_wire::sizing::{Bounds, SizingMessage, UsageReport};
 use starling_wire::{JobId, JobSpec, Message, Sizing, TaskId, Time, decode_frame};
@@ -40,30 +41,30 @@ const EARLY_SLEEP: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct SizingAudit {
     /// All settings that users have specified, by job name. A pinned count is a range of one value.
-    specified: BTreeMap<String, Vec<Sizing>>,
+    specified: SortedMap<String, Vec<Sizing>>,
     /// The jobs whose requests were measured for a staged update.
-    measured: BTreeSet<JobId>,
+    measured: SortedSet<JobId>,
     last_command: Time,
     /// The last change of a load, a speed or the network, or the last command.
     last_disturbance: Time,
     /// The count of each job on each acting owner.
-    counts: BTreeMap<(u32, JobId), Count>,
+    counts: SortedMap<(u32, JobId), Count>,
     /// The first and the last time of each machine's latest silence, and the end of its latest long one.
-    silences: BTreeMap<u32, (Time, Time, Option<Time>)>,
+    silences: SortedMap<u32, (Time, Time, Option<Time>)>,
     /// For each workload, the time of its last request as of each recent second.
-    requests: BTreeMap<String, VecDeque<Option<f64>>>,
+    requests: SortedMap<String, VecDeque<Option<f64>>>,
     /// When each service that may sleep was last seen waiting for its first task.
-    waking: BTreeMap<JobId, Time>,
+    waking: SortedMap<JobId, Time>,
     /// The machine that last started a task of each job.
-    last_hosts: BTreeMap<JobId, u32>,
+    last_hosts: SortedMap<JobId, u32>,
     /// The number of consecutive seconds for which a host has been wrong about a size.
-    mismatches: BTreeMap<Placement, usize>,
+    mismatches: SortedMap<Placement, usize>,
     /// The highest sequence number that a generation of a daemon has received for a placement.
-    sequences: BTreeMap<(Placement, u32), u64>,
+    sequences: SortedMap<(Placement, u32), u64>,
     /// The outdated request that an engine is handling.
     outdated: Option<(Placement, Resources)>,
     /// The time at which each task was last stopped on a machine, and its size.
-    stops: BTreeMap<(u32, TaskId), (Time, Resources)>,
+    stops: SortedMap<(u32, TaskId), (Time, Resources)>,
 }
 
 struct Count {

@@ -1,19 +1,18 @@
 //! Counts how often each oracle judged, and why it did not. An oracle that is nearly always excused proves little.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
+use starling_sorted::SortedMap;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Counts {
     pub(crate) judged: u64,
     /// By reason.
-    pub(crate) excused: BTreeMap<&'static str, u64>,
+    pub(crate) excused: SortedMap<&'static str, u64>,
 }
 
 /// The counts of each oracle.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Verdicts(pub(crate) BTreeMap<&'static str, Counts>);
+pub(crate) struct Verdicts(pub(crate) SortedMap<&'static str, Counts>);
 
 impl Verdicts {
     pub(crate) fn count(&mut self, oracle: &'static str, excuse: Option<&'static str>) {

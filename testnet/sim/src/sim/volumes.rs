@@ -2,10 +2,11 @@
 
 mod handlers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_engine::{VolumeCheck, VolumeContent};
+use starling_sorted::SortedMap;
 use starling_wire::{Digest, Time, VolumePart};
 
 /// Durations of the operations, in milliseconds.
@@ -20,25 +21,25 @@ const CHECK_DELAY: Duration = Duration::from_millis(1);
 #[derive(Debug, Default)]
 pub struct Volumes {
     /// When each name was last written to on this machine, even if that data is gone.
-    pub written: BTreeMap<String, Time>,
+    pub written: SortedMap<String, Time>,
     /// The time of the last write in the data that the last task found. Its own start if the volume was empty.
-    pub found: BTreeMap<String, Time>,
+    pub found: SortedMap<String, Time>,
     /// The volumes that are on disk.
-    pub disk: BTreeMap<String, VolumeDir>,
+    pub disk: SortedMap<String, VolumeDir>,
     /// The leftovers that are marked as diverged.
     diverged: BTreeSet<String>,
     /// Volume copies stored for other nodes.
-    pub copies: BTreeMap<Digest, VolumeDir>,
+    pub copies: SortedMap<Digest, VolumeDir>,
     /// Whether the copies that this machine sends fail.
     pub fails_copies: bool,
     /// Whether the time to unpack a copy follows from its size. Otherwise it is random.
     pub(super) has_real_sizes: bool,
     /// The last write to each volume that has also been on another machine.
-    shared: BTreeMap<String, Time>,
+    shared: SortedMap<String, Time>,
     /// The volumes that the engine has deleted, although no other machine ever had their last writes.
     pub(crate) destroyed: Vec<String>,
     /// For each volume, the last write on any machine before the last task started here.
-    pub(crate) expected: BTreeMap<String, Time>,
+    pub(crate) expected: SortedMap<String, Time>,
     /// Counter for volume identities.
     made: u64,
 }

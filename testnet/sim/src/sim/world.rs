@@ -1,6 +1,5 @@
 //! The world: machines, a network, and one event queue.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +12,7 @@ use starling_engine::{
 };
 use starling_gossip::Seed;
 use starling_placement::Resources;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobId, Message, NodeId, TaskId, Time};
 use twox_hash::XxHash3_64;
 
@@ -91,15 +91,15 @@ pub struct World {
     /// The engines' events, each with its time and node.
     pub events: Vec<(Time, NodeId, Event)>,
     /// Replies to commands.
-    pub replies: BTreeMap<RequestId, Result<Reply, CommandError>>,
+    pub replies: SortedMap<RequestId, Result<Reply, CommandError>>,
     /// The starts of each task, for detecting duplicates.
-    pub starts: BTreeMap<TaskId, Vec<(Time, NodeId)>>,
+    pub starts: SortedMap<TaskId, Vec<(Time, NodeId)>>,
     /// Frames for which this filter returns true are dropped.
     pub loses: Option<Loses>,
     /// Tasks exit with code 1 if this filter accepts their job and index when they start.
     pub fails: Option<fn(&starling_wire::JobSpec, u32) -> bool>,
     /// The exits of each task's placements, in order.
-    pub ends: BTreeMap<TaskId, Vec<End>>,
+    pub ends: SortedMap<TaskId, Vec<End>>,
     /// Maximum time for which a daemon collects inputs into a batch. With zero, the engine ticks after each input.
     pub busy: Duration,
     /// Whether [`Engine::check`] runs after each event.
@@ -118,9 +118,9 @@ pub struct World {
     pub(super) signers: Vec<SimSigner>,
     pub(super) tally: Tally,
     /// Frames that wait for a link, by sender and receiver.
-    pub(super) outboxes: BTreeMap<(u32, u32), Vec<Vec<u8>>>,
+    pub(super) outboxes: SortedMap<(u32, u32), Vec<Vec<u8>>>,
     /// The jobs whose content each machine is fetching.
-    pub(super) fetches: BTreeSet<(u32, JobId)>,
+    pub(super) fetches: SortedSet<(u32, JobId)>,
     pub(super) fates: Fates,
     pub(super) audit: Audit,
     pub(super) sizing: SizingAudit,
@@ -178,9 +178,9 @@ impl World {
             network,
             lan: super::Lan::default(),
             events: Vec::new(),
-            replies: BTreeMap::new(),
-            starts: BTreeMap::new(),
-            ends: BTreeMap::new(),
+            replies: SortedMap::new(),
+            starts: SortedMap::new(),
+            ends: SortedMap::new(),
             busy: Duration::ZERO,
             loses: None,
             fails: None,
@@ -194,8 +194,8 @@ impl World {
             order,
             signers: signers.collect(),
             tally: Tally::default(),
-            outboxes: BTreeMap::new(),
-            fetches: BTreeSet::new(),
+            outboxes: SortedMap::new(),
+            fetches: SortedSet::new(),
             fates: Fates::default(),
             audit: Audit::default(),
             sizing: SizingAudit::default(),

@@ -1,12 +1,12 @@
 //! Basic behaviour of jobs and tasks.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::common::{all_succeeded, finished, starts};
 use starling_engine::{Command, CommandError, EventKind, JobState, Reply, Target, TaskState};
 use starling_placement::Resources;
 use starling_sim::sim::{Options, World};
+use starling_sorted::SortedSet;
 use starling_wire::{JobId, JobSpec, NodeId, Outcome, Restart, TaskId};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ fn a_job_spreads_over_the_cluster_and_each_task_starts_once() {
         let done = world.job(owner, job).unwrap();
         assert!(all_succeeded(done));
         assert_eq!(starts(&world, job), vec![1; 200], "seed {seed}");
-        let hosts: BTreeSet<_> = done.tasks.iter().filter_map(|task| task.node).collect();
+        let hosts: SortedSet<_> = done.tasks.iter().filter_map(|task| task.node).collect();
         assert_eq!(hosts.len(), 5, "seed {seed}");
         world.run_for(SECOND);
         assert_eq!(count_events(&world, EventKind::JobFinished, job), 1);

@@ -1,6 +1,5 @@
 //! Replicas during maintenance: drains, shutdowns, stopped replicas and offline nodes.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
@@ -8,6 +7,7 @@ use rand_chacha::ChaCha12Rng;
 use starling_engine::{Command, CommandError, JobState, Target};
 use starling_placement::{Capability, Resources};
 use starling_sim::sim::{Options, World};
+use starling_sorted::SortedSet;
 use starling_wire::job::Partition;
 use starling_wire::jobs::JobMessage;
 use starling_wire::replicas::{JobReplica, TaskReplica};
@@ -77,14 +77,14 @@ fn undrain(world: &mut World, node: NodeId) {
 }
 
 /// The placements that get new connections: ready on their host, and not withdrawn by an owner.
-fn serving(world: &World, job: JobId) -> BTreeSet<(NodeId, TaskId)> {
+fn serving(world: &World, job: JobId) -> SortedSet<(NodeId, TaskId)> {
     let nodes = world.nodes();
     let engines = || {
         nodes
             .iter()
             .filter_map(|node| Some((*node, world.engine(*node)?)))
     };
-    let withdrawn: BTreeSet<_> = engines().flat_map(|(_, engine)| engine.leaving()).collect();
+    let withdrawn: SortedSet<_> = engines().flat_map(|(_, engine)| engine.leaving()).collect();
     let held = engines().flat_map(|(node, engine)| engine.held().map(move |held| (node, held)));
     held.filter(|(_, held)| {
         held.task.job == job && held.ready && !withdrawn.contains(&(held.task, held.epoch))
@@ -350,7 +350,7 @@ fn a_stopped_replica_is_replaced_and_stays_spread() {
         );
         world.run_for(10 * SECOND);
         assert_eq!(starts(&world, job), [1, 2], "seed {seed}");
-        let hosts: BTreeSet<_> = serving(&world, job)
+        let hosts: SortedSet<_> = serving(&world, job)
             .into_iter()
             .map(|(node, _)| node)
             .collect();

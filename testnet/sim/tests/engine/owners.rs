@@ -1,7 +1,6 @@
 //! Job ownership: replication of job records, takeover, and machines that start alone.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use crate::common::{all_succeeded, finished, starts};
 use starling_engine::{Command, EventKind, JobState, Reply, Target};
 use starling_placement::Resources;
 use starling_sim::sim::{Options, World};
+use starling_sorted::SortedSet;
 use starling_wire::jobs::JobMessage;
 use starling_wire::{JobId, JobSpec, Message, NodeId};
 
@@ -382,7 +382,7 @@ fn hosts_that_agree_with_a_digest_do_not_reply() {
     let (mut world, nodes) = formed(1, 5);
     let job = world.submit(nodes[0], spec(40, 900_000, 100)).unwrap();
     world.run_for(20 * SECOND);
-    let mut hosts: BTreeSet<_> = crate::common::running(&world, job).into_iter().collect();
+    let mut hosts: SortedSet<_> = crate::common::running(&world, job).into_iter().collect();
     hosts.remove(&nodes[0]);
     assert!(!hosts.is_empty());
     let replies = count_messages(&mut world, |it| {

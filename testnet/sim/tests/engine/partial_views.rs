@@ -1,7 +1,6 @@
 //! Clusters that exceed the view limit. A job's owners and hosts may never have been in contact, and a node that is
 //! missing from a view may still be alive.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::seeds::seeds;
@@ -11,6 +10,7 @@ use rand_chacha::ChaCha12Rng;
 use starling_engine::{Command, EventKind, Reply, RequestId};
 use starling_placement::{Capability, Resources};
 use starling_sim::sim::{Options, World};
+use starling_sorted::SortedMap;
 use starling_wire::{JobId, JobSpec, NodeId, Restart, TaskId};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -67,8 +67,8 @@ fn acknowledged(world: &World, requests: &[RequestId]) -> Vec<JobId> {
 }
 
 /// The announcements of each task's result and of the job's, from all nodes.
-fn ends(world: &World, job: JobId) -> BTreeMap<Option<TaskId>, Vec<(String, NodeId)>> {
-    let mut announced: BTreeMap<_, Vec<_>> = BTreeMap::new();
+fn ends(world: &World, job: JobId) -> SortedMap<Option<TaskId>, Vec<(String, NodeId)>> {
+    let mut announced: SortedMap<_, Vec<_>> = SortedMap::new();
     for (at, by, event) in &world.events {
         let ends = matches!(event.kind, EventKind::JobFinished | EventKind::TaskEnded);
         if ends && event.job == Some(job) {

@@ -1,11 +1,11 @@
 //! Host ports: each belongs to one task, regardless of the task's owner.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_engine::{Command, Target};
 use starling_placement::{Resources, Verdict};
 use starling_sim::sim::World;
+use starling_sorted::SortedSet;
 use starling_wire::{Container, JobId, JobSpec, NodeId, TaskId};
 
 use crate::common::with_containers;
@@ -32,7 +32,7 @@ fn web(count: u32, port: &str) -> JobSpec {
     }
 }
 
-fn running(world: &World, owner: NodeId, job: JobId) -> BTreeSet<(NodeId, u32)> {
+fn running(world: &World, owner: NodeId, job: JobId) -> SortedSet<(NodeId, u32)> {
     let tasks = &world.job(owner, job).unwrap().tasks;
     let running = (0..).zip(tasks).filter(|(_, task)| task.started.is_some());
     let running = running.filter(|(_, task)| !task.state.is_over());
@@ -65,7 +65,7 @@ fn tasks_that_take_the_same_port_run_on_different_nodes() {
         );
         world.run_for(10 * SECOND);
         let first = running(&world, owner, job);
-        let hosts: BTreeSet<NodeId> = first.iter().map(|(node, _)| *node).collect();
+        let hosts: SortedSet<NodeId> = first.iter().map(|(node, _)| *node).collect();
         assert_eq!((first.len(), hosts.len()), (4, 4), "{seed}");
         let reasons = reasons(&world, owner, job);
         assert_eq!(reasons.len(), 4, "{reasons:?}");

@@ -1,7 +1,6 @@
 //! Probing before a placement. An owner probes more than two nodes if their responses are worse than its cached view.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use starling_engine::TaskState;
 use starling_placement::{ClassId, Classes, Company, Contention, Origin, Resources, Speed};
 use starling_sim::sim::{Options, World};
+use starling_sorted::SortedSet;
 use starling_wire::jobs::JobMessage;
 use starling_wire::{JobSpec, Message, NodeId};
 
@@ -75,7 +75,7 @@ fn an_owner_with_a_stale_view_probes_until_it_finds_an_idle_node() {
         let mut world = World::new(seed, options);
         assert!(world.run_until(20 * SECOND, World::is_formed));
         let nodes = world.nodes();
-        let mut taken = BTreeSet::new();
+        let mut taken = SortedSet::new();
         for owner in [nodes[0], nodes[1]] {
             for _ in 0..NODES / 2 {
                 let node = placed(&mut world, owner);
@@ -120,7 +120,7 @@ fn a_batch_probes_every_node_before_repeating_one() {
             assert!(world.run_until(5 * SECOND, runs), "seed {seed}");
         }
         let asked = asked.borrow();
-        let mut known = BTreeSet::new();
+        let mut known = SortedSet::new();
         let fresh = asked.iter().take_while(|node| known.insert(**node)).count();
         println!(
             "seed {seed}: {} probes, {fresh} before the first repeat",

@@ -1,6 +1,5 @@
 //! Scheduled jobs: each planned run happens once, despite failures of their owners.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
@@ -8,6 +7,7 @@ use rand_chacha::ChaCha12Rng;
 use starling_engine::{Command, CommandError, EventKind, Target};
 use starling_placement::Resources;
 use starling_sim::sim::{Options, World};
+use starling_sorted::SortedMap;
 use starling_wire::job::Partition;
 use starling_wire::schedule::Overlap;
 use starling_wire::{JobId, JobSpec, NodeId, Schedule, labels};
@@ -48,7 +48,7 @@ pub(crate) fn formed(seed: u64, nodes: usize) -> (World, Vec<NodeId>) {
 }
 
 /// The starts of tasks, in seconds, by job.
-fn runs(world: &World) -> BTreeMap<JobId, Vec<u64>> {
+fn runs(world: &World) -> SortedMap<JobId, Vec<u64>> {
     let starts = world.starts.iter();
     starts
         .map(|(id, starts)| {

@@ -1,7 +1,6 @@
 //! Scouts: occupancy updates from group members, and placement through scouts' offers.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use starling_engine::{Command, Reply, TaskState};
 use starling_placement::{ClassId, Classes, Company, Contention, Origin, Speed};
 use starling_sim::sim::{Options, World};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::jobs::{JobMessage, Refusal};
 use starling_wire::sharing::SharingMessage;
 use starling_wire::{JobId, Load, Message, NodeId};
@@ -34,12 +34,12 @@ fn record(world: &mut World) -> Sent {
 
 /// The nodes with the highest IDs, which are not scouts. A scout needs fewer queries because it knows its own group.
 fn non_scouts(world: &World, count: usize) -> Vec<NodeId> {
-    let nodes: BTreeSet<NodeId> = world.nodes().into_iter().collect();
+    let nodes: SortedSet<NodeId> = world.nodes().into_iter().collect();
     nodes.into_iter().rev().take(count).collect()
 }
 
 /// The nodes to which `by` sent occupancy updates.
-fn notified(sent: &Sent, by: NodeId) -> BTreeSet<NodeId> {
+fn notified(sent: &Sent, by: NodeId) -> SortedSet<NodeId> {
     let sent = sent.borrow();
     let notified = sent
         .iter()
@@ -148,7 +148,7 @@ fn claims_outside_the_view(seed: u64) -> usize {
     let sent = record(&mut world);
     let mut unknown = 0;
     for owner in non_scouts(&world, 30) {
-        let known: BTreeSet<NodeId> = world.engine(owner).unwrap().gossip().live().collect();
+        let known: SortedSet<NodeId> = world.engine(owner).unwrap().gossip().live().collect();
         assert!((65..300).contains(&known.len()), "{}", known.len());
         unknown += usize::from(!known.contains(&placed(&mut world, owner)));
     }
@@ -220,7 +220,7 @@ fn members_leave_an_overfull_scout_group() {
     let mut world = World::new(6, options);
     let sent = record(&mut world);
     world.run_for(20 * SECOND);
-    let mut groups = BTreeMap::<NodeId, BTreeSet<NodeId>>::new();
+    let mut groups = SortedMap::<NodeId, SortedSet<NodeId>>::new();
     for (from, to, message) in sent.borrow().iter() {
         match message {
             message if is_occupied(message) => groups.entry(*to).or_default().insert(*from),
@@ -229,9 +229,9 @@ fn members_leave_an_overfull_scout_group() {
         };
     }
     // A group holds at most 192 members. A few responses may be in flight.
-    let largest = groups.values().map(BTreeSet::len).max().unwrap();
+    let largest = groups.values().map(SortedSet::len).max().unwrap();
     assert!((160..=200).contains(&largest), "{largest}");
-    let mut scouts = BTreeMap::<NodeId, usize>::new();
+    let mut scouts = SortedMap::<NodeId, usize>::new();
     for member in groups.values().flatten() {
         *scouts.entry(*member).or_default() += 1;
     }
@@ -318,7 +318,7 @@ fn asked_and_answered(world: &mut World, owner: NodeId) -> (usize, usize) {
     assert!(world.run_until(SECOND, runs));
     let task = &world.job(owner, job).unwrap().tasks[0];
     let offers = task.search.as_ref().unwrap().offers();
-    let scouts: BTreeSet<NodeId> = offers.iter().map(|offer| offer.scout).collect();
+    let scouts: SortedSet<NodeId> = offers.iter().map(|offer| offer.scout).collect();
     let answered = offers.iter().filter(|offer| offer.places.is_some());
     (scouts.len(), answered.count())
 }

@@ -1,12 +1,12 @@
 //! The preference for the local site, and the handover of jobs whose owner lacks a route.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_engine::{Command, Target};
 use starling_gossip::{LINK_LABEL, METERED, SITE_LABEL};
 use starling_placement::{Capability, Priority};
 use starling_sim::sim::{Options, World};
+use starling_sorted::SortedSet;
 use starling_wire::Message;
 use starling_wire::jobs::JobMessage;
 use starling_wire::{JobId, JobSpec, NodeId, Restart};
@@ -22,7 +22,7 @@ fn lasting(mut spec: JobSpec) -> JobSpec {
 }
 
 /// Submits a job, and returns the hosts of its tasks two seconds later.
-fn place(world: &mut World, owner: NodeId, spec: JobSpec) -> BTreeSet<NodeId> {
+fn place(world: &mut World, owner: NodeId, spec: JobSpec) -> SortedSet<NodeId> {
     let job = world.submit(owner, spec).unwrap();
     world.run_for(2 * SECOND);
     let tasks = world.job(owner, job).unwrap().tasks.iter();

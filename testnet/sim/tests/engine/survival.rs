@@ -8,6 +8,7 @@ use crate::common::{all_succeeded, finished, plain_service, running, starts};
 use starling_engine::{Command, EventKind, Input, JobState};
 use starling_placement::Resources;
 use starling_sim::sim::{Options, World};
+use starling_sorted::SortedSet;
 use starling_wire::jobs::JobMessage;
 use starling_wire::{JobSpec, Message, NodeId, Restart};
 
@@ -150,7 +151,7 @@ fn replicas_are_spread_over_machines() {
             let all_run = |w: &World| w.job(nodes[0], job).unwrap().counts.running == count;
             assert!(world.run_until(20 * SECOND, all_run), "seed {seed}");
             let tasks = &world.job(nodes[0], job).unwrap().tasks;
-            let at: BTreeSet<NodeId> = tasks.iter().filter_map(|task| task.node).collect();
+            let at: SortedSet<NodeId> = tasks.iter().filter_map(|task| task.node).collect();
             assert_eq!(at.len(), count.min(4) as usize, "seed {seed}");
         }
     }

@@ -1,6 +1,5 @@
 //! Tasks with named volumes run only on the node that has their data, even if that node fails.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
@@ -8,6 +7,7 @@ use rand_chacha::ChaCha12Rng;
 use starling_engine::{Command, Target};
 use starling_placement::Resources;
 use starling_sim::sim::{Machine, World};
+use starling_sorted::SortedSet;
 use starling_wire::{Container, JobId, JobSpec, NodeId, Restart};
 
 use crate::acting_owner::acting_job;
@@ -45,7 +45,7 @@ fn running(world: &World, job: JobId) -> Vec<NodeId> {
 }
 
 /// Submits a job and waits until all its tasks run. Returns the job and its hosts.
-fn start(world: &mut World, owner: NodeId, spec: JobSpec) -> (JobId, BTreeSet<NodeId>) {
+fn start(world: &mut World, owner: NodeId, spec: JobSpec) -> (JobId, SortedSet<NodeId>) {
     let count = spec.count as usize;
     let job = world.submit(owner, spec).unwrap();
     assert!(world.run_until(20 * SECOND, |w| running(w, job).len() == count));
@@ -155,7 +155,7 @@ fn disposable_volumes_and_pinned_jobs_have_no_shared_home() {
     let moved = |w: &World| running(w, job).iter().any(|node| *node != offline);
     assert!(world.run_until(20 * SECOND, moved));
     let rest: Vec<NodeId> = nodes.iter().copied().filter(|n| *n != offline).collect();
-    let mut places = BTreeSet::new();
+    let mut places = SortedSet::new();
     for node in &rest {
         let mut spec = service(1, &["logs:/logs"]);
         let name = world
@@ -187,7 +187,7 @@ fn a_forgotten_volume_is_recreated_on_another_node() {
         "{}",
         waits(&world, job)
     );
-    let all: BTreeSet<_> = nodes
+    let all: SortedSet<_> = nodes
         .iter()
         .filter_map(|node| world.engine(*node))
         .map(|engine| engine.volumes().map(|home| home.node).collect::<Vec<_>>())

@@ -1,8 +1,8 @@
 //! Measurements of one run: all measures of the report, and a few that also need the case or the time series.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_testnet::case::Case;
 use starling_testnet::outcome::{Outcome, TaskFate};
 use starling_testnet::report::{Run, names};
@@ -55,7 +55,7 @@ pub(super) const CURVE_HEADS: [&str; 10] = [
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Measured {
     pub(super) seed: u64,
-    pub(super) values: BTreeMap<&'static str, f64>,
+    pub(super) values: SortedMap<&'static str, f64>,
     pub(super) violations: Vec<String>,
     pub(super) digest: String,
 }
@@ -63,7 +63,7 @@ pub(super) struct Measured {
 /// Reduces a run to its numbers.
 #[allow(clippy::cast_precision_loss)]
 pub(super) fn measure(setting: &Setting, case: &Case, outcome: Outcome) -> Measured {
-    let mut values = BTreeMap::new();
+    let mut values = SortedMap::new();
     let sent = outcome.messages;
     let tasks = outcome.tasks.len().max(1) as f64;
     let bytes = (sent.placement_bytes + sent.spread_bytes) as f64 / tasks;

@@ -118,7 +118,8 @@ impl Results {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+
+    use starling_sorted::SortedMap;
 
     use super::super::row::{Bound, cell};
     use super::*;
@@ -126,7 +127,7 @@ mod tests {
     fn measured(seed: u64, value: f64) -> Measured {
         Measured {
             seed,
-            values: BTreeMap::from([("x", value)]),
+            values: SortedMap::from([("x", value)]),
             violations: Vec::new(),
             digest: String::new(),
         }

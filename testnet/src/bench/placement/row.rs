@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use starling_sorted::Order as _;
 use starling_testnet::case::{Case, Fault, FaultKind};
 use starling_testnet::scenario::{self, Scenario};
 
@@ -122,7 +123,7 @@ impl Setting {
                 at: last / 2,
                 what: FaultKind::CentreDies,
             });
-            case.faults.sort_by_key(|fault| fault.at);
+            case.faults.order_by_key(|fault| fault.at);
         }
         Ok(case)
     }

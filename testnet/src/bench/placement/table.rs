@@ -1,9 +1,9 @@
 //! A row's results as text and as JSON.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use serde::Serialize;
+use starling_sorted::SortedMap;
 use starling_testnet::report::stats::Estimate;
 
 use super::results::{Judged, Results, Verdict};
@@ -120,14 +120,14 @@ struct SettingJson<'a> {
 #[derive(Serialize)]
 struct PolicyJson<'a> {
     policy: &'a str,
-    measures: BTreeMap<&'static str, Estimate>,
+    measures: SortedMap<&'static str, Estimate>,
     runs: Vec<RunJson<'a>>,
 }
 
 #[derive(Serialize)]
 struct RunJson<'a> {
     seed: u64,
-    values: &'a BTreeMap<&'static str, f64>,
+    values: &'a SortedMap<&'static str, f64>,
     violations: &'a [String],
     digest: &'a str,
 }

@@ -1,7 +1,7 @@
 //! Central schedulers, which know the exact state of the cluster and act without delay.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap, VecDeque};
+use std::collections::{BinaryHeap, VecDeque};
 
 use rand::SeedableRng;
 use rand::seq::IndexedRandom;
@@ -9,6 +9,7 @@ use rand_chacha::ChaCha12Rng;
 use starling_placement::items::WHOLE;
 use starling_placement::preempt::{Cost, cheapest};
 use starling_placement::{Priority, Resources};
+use starling_sorted::{Order as _, SortedSet};
 
 use super::workload::{Instance, Job, Kind, Record, Size, Workload};
 
@@ -38,7 +39,7 @@ impl Free {
         let mut gpus: Vec<usize> = (0..self.gpus.len())
             .filter(|at| self.gpus[*at] >= part)
             .collect();
-        gpus.sort_by_key(|at| self.gpus[*at]);
+        gpus.order_by_key(|at| self.gpus[*at]);
         gpus.truncate(count);
         gpus.iter().for_each(|at| self.gpus[*at] -= part);
         self.resources = self.resources.minus(&need.resources);
@@ -256,7 +257,7 @@ pub(super) fn preempting(workload: &Workload) -> Record {
     run(
         workload,
         Preempting {
-            waiting: BTreeSet::new(),
+            waiting: SortedSet::new(),
             rng,
         },
     )
@@ -264,7 +265,7 @@ pub(super) fn preempting(workload: &Workload) -> Record {
 
 struct Preempting {
     /// Priority, job and index of each waiting task.
-    waiting: BTreeSet<(Reverse<Priority>, usize, u32)>,
+    waiting: SortedSet<(Reverse<Priority>, usize, u32)>,
     rng: ChaCha12Rng,
 }
 

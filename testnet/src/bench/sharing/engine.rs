@@ -1,7 +1,6 @@
 //! Runs a workload on production engines, and records what the simulated machines did.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::Duration;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use starling_engine::{Command, Reply, RequestId};
 use starling_placement::items::{self, WHOLE};
 use starling_placement::{Capability, Constraint, Operator};
+use starling_sorted::{Order as _, SortedMap};
 use starling_testnet::case::{Latency, Machine};
 use starling_testnet::sim::{Options, SLOW_STOP, Sink, World};
 use starling_wire::jobs::JobMessage;
@@ -59,7 +59,7 @@ impl<'a> Driver<'a> {
             Latency::Uniform(Duration::from_millis(2), Duration::from_millis(20));
         world.skip_durability_checks();
         let mut nodes = world.nodes();
-        nodes.sort_by_cached_key(|node| world.machines[node].fixed.name.clone());
+        nodes.order_by_cached_key(|node| world.machines[node].fixed.name.clone());
         world.run_for(SETUP[0]);
         for (at, project) in workload.projects.iter().enumerate() {
             let command = Command::SetProject {
@@ -165,10 +165,10 @@ impl<'a> Driver<'a> {
 
     fn instances(&self) -> Vec<Instance> {
         let ids = self.requests.iter().enumerate();
-        let jobs: BTreeMap<JobId, usize> = ids
+        let jobs: SortedMap<JobId, usize> = ids
             .filter_map(|(at, request)| Some((self.job_id(*request)?, at)))
             .collect();
-        let machines: BTreeMap<NodeId, usize> = self.nodes.iter().copied().zip(0..).collect();
+        let machines: SortedMap<NodeId, usize> = self.nodes.iter().copied().zip(0..).collect();
         let seconds = |time: Time| time.since(self.origin).as_secs_f64();
         let mut instances = Vec::new();
         for (task, starts) in &self.world.starts {

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use serde::Serialize;
+use starling_sorted::Order as _;
 
 use super::Part;
 
@@ -104,7 +105,7 @@ pub(crate) fn mean(values: impl IntoIterator<Item = f64>) -> f64 {
 /// the larger one.
 pub(crate) fn quantile(values: impl IntoIterator<Item = f64>, q: f64) -> f64 {
     let mut values: Vec<f64> = values.into_iter().collect();
-    values.sort_by(f64::total_cmp);
+    values.order_by(f64::total_cmp);
     let at = (q * values.len() as f64) as usize;
     values
         .get(at)

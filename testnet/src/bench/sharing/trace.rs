@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use starling_placement::items::WHOLE;
 use starling_placement::{Priority, Resources};
+use starling_sorted::Order as _;
 use starling_testnet::sim::Durations;
 
 use super::row::{Row, Unit, mean, quantile, rows};
@@ -101,7 +102,7 @@ impl Trace {
         let mut nodes: Vec<Node> = read_rows(&data.join("traces/alibaba_openb_nodes.csv"))?;
         let mut pods: Vec<Pod> = read_rows(&data.join("traces/alibaba_openb_pods.csv.gz"))?;
         nodes.retain(|node| node.gpu > 0);
-        pods.sort_by_key(|pod| pod.creation_time);
+        pods.order_by_key(|pod| pod.creation_time);
         if nodes.is_empty() || pods.is_empty() {
             let data = data.display();
             return Err(format!(

@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use starling_placement::{Amounts, Priority, Resources};
+use starling_sorted::Order as _;
 use starling_testnet::sim::Durations;
 
 /// The grace period of every task.
@@ -142,7 +143,7 @@ impl Workload {
     }
 
     pub(super) fn sorted(mut self) -> Self {
-        self.jobs.sort_by(|a, b| a.at.total_cmp(&b.at));
+        self.jobs.order_by(|a, b| a.at.total_cmp(&b.at));
         self
     }
 
@@ -197,7 +198,7 @@ pub(super) struct Record {
 impl Record {
     /// For each job, the time from its submission until all its tasks had started once. Infinite if they never did.
     pub(super) fn waits(&self, workload: &Workload) -> Vec<f64> {
-        let mut firsts = vec![std::collections::BTreeMap::new(); workload.jobs.len()];
+        let mut firsts = vec![starling_sorted::SortedMap::new(); workload.jobs.len()];
         for instance in &self.instances {
             let first = firsts[instance.job]
                 .entry(instance.index)
@@ -220,7 +221,7 @@ impl Record {
             [(instance.start, amount), (instance.end, -amount)]
         });
         let mut changes: Vec<(f64, i64)> = changes.filter(|(_, amount)| *amount != 0).collect();
-        changes.sort_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
+        changes.order_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
         let sums = changes.into_iter().scan(0, |sum, (_, amount)| {
             *sum += amount;
             Some(*sum)

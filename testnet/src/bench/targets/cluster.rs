@@ -7,6 +7,7 @@ use starling_engine::sizing::TargetStatus;
 use starling_placement::sizing::Bounds;
 use starling_placement::{Capability, Resources};
 use starling_sim::load::Workload;
+use starling_sorted::Order as _;
 use starling_testnet::case::{Latency, Machine};
 use starling_testnet::sim::{Options, World};
 use starling_testnet::truth::Truth;
@@ -107,7 +108,7 @@ impl Cluster {
             Latency::Uniform(Duration::from_millis(2), Duration::from_millis(20));
         world.skip_durability_checks();
         let mut nodes = world.nodes();
-        nodes.sort_by_cached_key(|node| world.machines[node].fixed.name.clone());
+        nodes.order_by_cached_key(|node| world.machines[node].fixed.name.clone());
         let mut cluster = Self { world, nodes };
         cluster.advance(FORMED);
         cluster

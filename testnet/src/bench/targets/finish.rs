@@ -1,6 +1,5 @@
 //! Batch jobs with a `finish` target.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -8,6 +7,7 @@ use rand_chacha::ChaCha12Rng;
 use starling_engine::EventKind;
 use starling_placement::sizing::{Bounds, cores};
 use starling_sim::load::{Drift, Program, Workload};
+use starling_sorted::SortedMap;
 use starling_testnet::truth::log_normal;
 use starling_wire::{JobId, TaskId};
 
@@ -163,7 +163,7 @@ fn run_batches(jobs: &[Batch], seed: u64, args: &Args) -> Result<Vec<Outcome>, S
         cluster.advance(begin + PERIOD);
         period += 1;
     }
-    let mut warnings = BTreeMap::new();
+    let mut warnings = SortedMap::new();
     for (at, _, event) in &cluster.world.events {
         if event.kind == EventKind::TargetMissed {
             warnings.entry(event.job).or_insert_with(|| seconds(*at));
@@ -377,10 +377,10 @@ fn run_arrays(jobs: &mut [Array], seed: u64, args: &Args) -> Result<Vec<[f64; 3]
     options.slow_gossip(SLOW_GOSSIP);
     let mut cluster = Cluster::start(seed, options);
     cluster.world.start_slowly(Duration::from_secs_f64(START));
-    let mut submitted: BTreeMap<JobId, (usize, f64)> = BTreeMap::new();
-    let mut attempts: BTreeMap<TaskId, usize> = BTreeMap::new();
+    let mut submitted: SortedMap<JobId, (usize, f64)> = SortedMap::new();
+    let mut attempts: SortedMap<TaskId, usize> = SortedMap::new();
     // The tasks that will become slow, by the second in which they do, each with the number of its placement.
-    let mut onsets: BTreeMap<usize, Vec<(TaskId, usize)>> = BTreeMap::new();
+    let mut onsets: SortedMap<usize, Vec<(TaskId, usize)>> = SortedMap::new();
     let horizon =
         jobs.len() * SUBMIT_INTERVAL + (STRAGGLERS.1.recip() * LONGEST / SPEEDS[2]) as usize;
     for second in FORMED as usize..horizon + 100 {

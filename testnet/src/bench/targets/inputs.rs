@@ -3,7 +3,6 @@
 //! The data sets are listed in testnet/README.md, and are not distributed with Starling. With `tune`, other
 //! parts of them are read than those of the reported results.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::f64::consts::TAU;
 use std::path::Path;
 
@@ -11,6 +10,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha12Rng;
 use serde::Deserialize;
 use starling_sim::load::Drift;
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_testnet::truth::log_normal;
 
 use crate::bench::sharing::read_rows;
@@ -70,7 +70,7 @@ impl Loads {
             calls: Option<f64>,
         }
         let path = data.join("traces/huawei_serverless_day1.csv.gz");
-        let mut functions: BTreeMap<u32, Vec<f64>> = BTreeMap::new();
+        let mut functions: SortedMap<u32, Vec<f64>> = SortedMap::new();
         for row in read_rows::<Minute>(&path)? {
             let day = functions
                 .entry(row.function)
@@ -87,7 +87,7 @@ impl Loads {
         };
         let (day, bursts) = (day.clone(), bursts[first..][..DAY / 4].to_vec());
         let mut busiest: Vec<Vec<f64>> = functions.into_values().collect();
-        busiest.sort_by_cached_key(|day| std::cmp::Reverse(day.iter().sum::<f64>() as u64));
+        busiest.order_by_cached_key(|day| std::cmp::Reverse(day.iter().sum::<f64>() as u64));
         Ok(Self {
             day,
             bursts,
@@ -134,13 +134,13 @@ impl Curves {
         }
         let path = data.join("dev/lumos_runtime.csv");
         let runs: Vec<Run> = read_rows(&path)?;
-        let families: BTreeSet<&str> = runs.iter().map(|run| &*run.family).collect();
+        let families: SortedSet<&str> = runs.iter().map(|run| &*run.family).collect();
         let families: Vec<&str> = families
             .into_iter()
             .skip(usize::from(!tune))
             .step_by(2)
             .collect();
-        let mut programs: BTreeMap<&str, BTreeMap<_, [f64; 3]>> = BTreeMap::new();
+        let mut programs: SortedMap<&str, SortedMap<_, [f64; 3]>> = SortedMap::new();
         for run in runs.iter().filter(|run| families.contains(&&*run.family)) {
             if let Some(at) = [2, 4, 8].iter().position(|cpus| *cpus == run.vcpu) {
                 let machines = programs.entry(&run.workload).or_default();

@@ -1,7 +1,6 @@
 //! The large experiment of Delimitrou and Kozyrakis, "Quasar", ASPLOS 2014: 1,200 jobs arrive one per second at 200
 //! machines of 14 types. The paper's programs are not available, so the jobs are generated.
 
-use std::collections::BTreeMap;
 use std::f64::consts::TAU;
 
 use rand::RngExt;
@@ -10,6 +9,7 @@ use starling_engine::Command;
 use starling_placement::Priority;
 use starling_placement::sizing::Bounds;
 use starling_sim::load::{App, Minute, Program, Workload};
+use starling_sorted::{Order as _, SortedMap};
 use starling_testnet::truth::{Contention, Truth, log_normal};
 use starling_wire::{JobId, JobSpec};
 
@@ -154,7 +154,7 @@ impl Experiment {
             let cores = DEMAND[kind] * it.cores() / running[kind] * rng.random_range(0.5..1.5);
             it.jobs.push(it.job(kind, cores, rng));
         }
-        it.jobs.sort_by(|a, b| a.at.total_cmp(&b.at));
+        it.jobs.order_by(|a, b| a.at.total_cmp(&b.at));
         it
     }
 
@@ -281,7 +281,7 @@ impl Experiment {
         &self,
         cluster: &mut Cluster,
         submitted: &[(JobId, f64)],
-        scalers: &mut BTreeMap<usize, (Hpa, f64, f64)>,
+        scalers: &mut SortedMap<usize, (Hpa, f64, f64)>,
     ) {
         let all = self.jobs.iter().zip(submitted).enumerate();
         for (at, (_, &(job, _))) in
@@ -334,7 +334,7 @@ impl Experiment {
         }
         let steady = [FORMED + DURATIONS.end, FORMED + ARRIVALS];
         let (mut submitted, mut usage): (Vec<(JobId, f64)>, _) = (Vec::new(), Vec::new());
-        let mut scalers = BTreeMap::new();
+        let mut scalers = SortedMap::new();
         for second in FORMED as u32..(steady[1] + 1.25 * DURATIONS.end) as u32 {
             let now = f64::from(second);
             while let Some(job) = self

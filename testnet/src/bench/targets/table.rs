@@ -1,10 +1,10 @@
 //! The results of one part, and their aims.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use starling_sorted::SortedMap;
 
 pub(in crate::bench) use crate::bench::sharing::{Unit, mean};
 
@@ -34,7 +34,7 @@ pub(in crate::bench) struct Table {
     columns: &'static [(&'static str, Unit)],
     rows: Vec<(String, String, Vec<f64>)>,
     /// For each row of several runs, half the width of the 95% confidence interval of each value.
-    intervals: BTreeMap<usize, Vec<f64>>,
+    intervals: SortedMap<usize, Vec<f64>>,
     aims: Vec<Aim>,
     /// Remarks on the inputs and the method.
     pub(in crate::bench) notes: Vec<String>,
@@ -45,7 +45,7 @@ impl Table {
         Self {
             columns,
             rows: Vec::new(),
-            intervals: BTreeMap::new(),
+            intervals: SortedMap::new(),
             aims: Vec::new(),
             notes: Vec::new(),
         }

@@ -1,6 +1,6 @@
 //! The daemons that run a live scenario.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,6 +9,7 @@ use starling_api::{
     SOCKET_FILE, TOKEN_FILE,
 };
 use starling_fleet::fleet::Fleet;
+use starling_sorted::SortedMap;
 use starling_testnet::case::Case;
 use starling_testnet::live::{Account, LiveResults, faults, job};
 use starling_testnet::outcome::{Outcome, Replicas};
@@ -215,7 +216,7 @@ impl Cluster {
         };
         let jobs = tokio::select! {
             jobs = jobs => jobs,
-            () = check.watch() => BTreeMap::new(),
+            () = check.watch() => SortedMap::new(),
         };
         let length = began.elapsed();
         progress.finish();
@@ -259,7 +260,7 @@ impl Cluster {
 
     /// Submits each job at its arrival time, to its home node or the next node that responds. Returns the indices of
     /// the accepted jobs by job ID.
-    async fn submit(&self, case: &Case, began: Instant) -> BTreeMap<String, u32> {
+    async fn submit(&self, case: &Case, began: Instant) -> SortedMap<String, u32> {
         let mut in_flight = JoinSet::new();
         for (index, at) in (0..).zip(case.jobs.iter().map(|job| job.at)) {
             let Some(mut request) = job(case, index as usize, self.share) else {
@@ -277,7 +278,7 @@ impl Cluster {
     }
 
     /// Returns whether all jobs other than services have finished.
-    async fn all_finished(&self, jobs: &BTreeMap<String, u32>, case: &Case) -> bool {
+    async fn all_finished(&self, jobs: &SortedMap<String, u32>, case: &Case) -> bool {
         let asked = timeout(RESPONSE_TIMEOUT, self.clients[0].jobs()).await;
         let Ok(Ok(known)) = asked else { return false };
         let open = known.items.iter().filter(|job| !job.state.is_over());
@@ -288,7 +289,7 @@ impl Cluster {
     /// Returns the IDs of the scenario's tasks that finished without exit code 0.
     async fn failed_tasks(
         &self,
-        jobs: &BTreeMap<String, u32>,
+        jobs: &SortedMap<String, u32>,
     ) -> Result<BTreeSet<String>, BenchError> {
         let client = &self.clients[0];
         let mut failed = BTreeSet::new();

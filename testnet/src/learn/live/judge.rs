@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use starling_placement::learn::{Effort as ModelEffort, Prediction, TwoWay};
+use starling_sorted::Order as _;
 
 use super::victim::Bench;
 use super::{LiveError, Table, Victim};
@@ -49,7 +50,7 @@ pub struct Split {
 
 /// Returns the median, or NaN if there are no values.
 pub(super) fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
+    values.order_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
@@ -102,7 +103,7 @@ pub(super) fn errors(beside: &Table, hidings: u64) -> Errors {
             inside += usize::from(holds(&predicted, truth));
         }
     }
-    model.sort_by(f64::total_cmp);
+    model.order_by(f64::total_cmp);
     let at = |share: usize| {
         model
             .get(model.len() * share / 100)

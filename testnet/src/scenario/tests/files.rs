@@ -155,7 +155,7 @@ fn nodes_and_pods_of_one_cluster_go_together() {
     assert_eq!(case.truth.platforms.len(), 8);
     let some = all.with_nodes(100).unwrap().case(1).unwrap();
     assert_eq!(some.machines.len(), 100);
-    let kinds: std::collections::BTreeSet<u16> = some.machines.iter().map(|m| m.platform).collect();
+    let kinds: starling_sorted::SortedSet<u16> = some.machines.iter().map(|m| m.platform).collect();
     assert!(kinds.len() >= 4, "{kinds:?}");
     assert_eq!(
         all.with_nodes(2_000)

@@ -51,7 +51,7 @@ fn the_engine_obeys_the_rules_of_the_example() {
         tasks
             .iter()
             .map(machine)
-            .collect::<std::collections::BTreeSet<_>>()
+            .collect::<starling_sorted::SortedSet<_>>()
     };
     assert_eq!(machines(tasks_of(|job| job.name == "agent")).len(), 6);
     let web = machines(tasks_of(|job| job.name == "web"));

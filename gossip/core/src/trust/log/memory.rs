@@ -1,8 +1,7 @@
 //! The facts about a log that only this node knows, and the entries with which an admin makes them known to all.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_types::trust::{Action, EntryHash, KeyId};
 use starling_types::{NodeId, Time};
 
@@ -18,11 +17,11 @@ use crate::trust::rules::{Status, Verdict};
 #[serde(default)]
 pub struct Memory {
     /// The restrictions that were in force here before they became void.
-    voided: BTreeSet<EntryHash>,
+    voided: SortedSet<EntryHash>,
     /// The admins that this node has demoted while they were unreachable, until they are back.
-    awaited: BTreeSet<NodeId>,
+    awaited: SortedSet<NodeId>,
     /// The tokens and credentials whose deadline this node has seen pass.
-    pub(super) passed: BTreeMap<KeyId, Time>,
+    pub(super) passed: SortedMap<KeyId, Time>,
 }
 
 impl Log {

@@ -1,8 +1,7 @@
 //! Removals stay in force, and a cluster keeps an admin.
 
-use std::collections::BTreeSet;
-
 use rand::seq::IteratorRandom;
+use starling_sorted::SortedSet;
 
 use super::*;
 
@@ -149,15 +148,15 @@ fn isolated_projects_get_different_users_that_no_entry_can_change() {
 struct Observer {
     log: Log,
     /// The nodes, each with the entry that removed it.
-    nodes: BTreeSet<(NodeId, EntryHash)>,
-    users: BTreeSet<KeyId>,
+    nodes: SortedSet<(NodeId, EntryHash)>,
+    users: SortedSet<KeyId>,
     /// Number of checks at which the entries alone would have readmitted a subject.
     rescues: usize,
 }
 
 impl Observer {
     fn follows(&self, entry: EntryHash, earlier: EntryHash) -> bool {
-        let (mut open, mut seen) = (vec![entry], BTreeSet::new());
+        let (mut open, mut seen) = (vec![entry], SortedSet::new());
         while let Some(hash) = open.pop() {
             let parents = self.log.get(&hash).unwrap().parents.iter();
             open.extend(parents.filter(|it| seen.insert(**it)));
@@ -201,7 +200,7 @@ fn no_order_of_entries_readmits_a_node_or_user_without_a_later_decision() {
         let log = [X, Y]
             .into_iter()
             .fold(log, |log, it| with(&log, A, grant(it, NodeRole::Admin)));
-        let (nodes, users, mut decisions) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let (nodes, users, mut decisions) = (SortedSet::new(), SortedSet::new(), Vec::new());
         let mut all = vec![
             Observer {
                 log,

@@ -1,7 +1,7 @@
 //! The state that a backup records, except the data of volumes, images and files.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,7 @@ use starling_engine::{Engine, JobState};
 use starling_gossip::MemberState;
 use starling_peer::secrets::Recipient;
 use starling_secrets::Sealed;
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_spec::labels::INGRESS_GRANT;
 use starling_views::views::node_ref;
 use starling_wire::declared::Name;
@@ -54,7 +55,7 @@ struct LastRun {
 }
 
 /// The nodes that have responded.
-pub(super) type Inventories = BTreeMap<NodeId, NodeInventory>;
+pub(super) type Inventories = SortedMap<NodeId, NodeInventory>;
 
 fn undeclared(engine: &Engine) -> Vec<(JobId, Option<JobSpec>)> {
     let lasting = engine.jobs().filter(|job| {
@@ -83,7 +84,7 @@ fn undeclared(engine: &Engine) -> Vec<(JobId, Option<JobSpec>)> {
 /// Only projects with a service or schedule count, because the others have no state that a second run could damage.
 fn last_runs(engine: &Engine) -> Vec<LastRun> {
     let table = engine.declarations();
-    let projects = BTreeSet::from_iter(table.services(None).map(|it| &it.name.0));
+    let projects = SortedSet::from_iter(table.services(None).map(|it| &it.name.0));
     let mut jobs = Vec::from_iter(engine.jobs().filter(|job| {
         let spec = &job.spec;
         spec.restart != Restart::Always
@@ -93,8 +94,8 @@ fn last_runs(engine: &Engine) -> Vec<LastRun> {
             && !spec.name.is_empty()
             && projects.contains(&spec.project)
     }));
-    jobs.sort_by_key(|it| Reverse((it.submitted, it.id)));
-    let mut names = BTreeSet::new();
+    jobs.order_by_key(|it| Reverse((it.submitted, it.id)));
+    let mut names = SortedSet::new();
     let last = jobs
         .into_iter()
         .filter(|it| names.insert(name_of(&it.spec)))
@@ -118,8 +119,8 @@ fn homes(engine: &Engine) -> BTreeSet<String> {
 /// The jobs whose last run on any of these nodes has succeeded, oldest first.
 fn succeeded<'a>(nodes: impl Iterator<Item = &'a NodeInventory>) -> Vec<Encoded<JobSpec>> {
     let mut runs = Vec::from_iter(nodes.flat_map(|it| &it.last_runs));
-    runs.sort_by_key(|it| Reverse((it.submitted, it.success.is_some())));
-    let mut names = BTreeSet::new();
+    runs.order_by_key(|it| Reverse((it.submitted, it.success.is_some())));
+    let mut names = SortedSet::new();
     runs.retain(|it| names.insert(&it.name));
     runs.iter()
         .rev()
@@ -295,7 +296,7 @@ impl Cluster {
                 .iter()
                 .any(|job| job.spec.0.project == it.0.project)
         });
-        manifest.not_covered.extend(BTreeSet::from_iter(
+        manifest.not_covered.extend(SortedSet::from_iter(
             manifest.jobs.iter().flat_map(not_covered),
         ));
         manifest.users = starling_trust::users::listed(&roster, self.local.handle.trust().date());
@@ -327,7 +328,7 @@ impl Cluster {
                 },
             )
             .await?;
-        let mut missing = BTreeSet::from_iter(secrets.missing.iter().map(ToString::to_string));
+        let mut missing = SortedSet::from_iter(secrets.missing.iter().map(ToString::to_string));
         for spec in manifest.jobs.iter().map(|it| &it.spec.0) {
             let is_saved = |name: &str, version| {
                 secrets.saved.iter().any(|it| {
@@ -361,14 +362,14 @@ impl Cluster {
     ) {
         // A restore signs the jobs, so a worker's word is not enough.
         let (admins, workers): (Vec<_>, Vec<_>) = nodes.iter().partition(|it| self.is_admin(it.0));
-        let mut jobs = BTreeMap::new();
+        let mut jobs = SortedMap::new();
         for (id, spec) in admins.iter().flat_map(|it| &it.1.undeclared) {
             let known = jobs.entry(*id).or_insert(spec.as_ref());
             *known = known.and(spec.as_ref());
         }
         // A worker has no table, so it also lists the older jobs that a declaration has adopted.
-        let declared = BTreeSet::from_iter(manifest.jobs.iter().map(|it| name_of(&it.spec.0)));
-        let mut lost = BTreeSet::from_iter(
+        let declared = SortedSet::from_iter(manifest.jobs.iter().map(|it| name_of(&it.spec.0)));
+        let mut lost = SortedSet::from_iter(
             workers
                 .iter()
                 .flat_map(|it| &it.1.undeclared)

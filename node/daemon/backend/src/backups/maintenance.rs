@@ -1,6 +1,5 @@
 //! Lists, checks and deletes the backups in the repository.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use starling_api::{ApiError, BackupResult, BackupView, SelectBackup, codes};
@@ -11,6 +10,7 @@ use starling_backup::retention::{Commit, Part, Snapshot, unreferenced};
 use starling_backup::schedule::{Record, Settings};
 use starling_content::{Holes, normalize};
 use starling_exec::VOLUME_ROOT;
+use starling_sorted::{Order as _, SortedMap};
 use starling_volumes::PieceReader;
 use tokio::sync::mpsc;
 
@@ -91,7 +91,7 @@ impl Cluster {
         let (snapshots, mut unreadable) = (repository.snapshots().await?, Vec::new());
         let (mut cached, mut all) = (
             self.local.backups.0.manifests.lock().clone(),
-            BTreeMap::new(),
+            SortedMap::new(),
         );
         for Snapshot { id, run, .. } in snapshots.iter().filter(|it| it.part == Part::Manifest) {
             let summary = |it: Manifest| {
@@ -119,7 +119,7 @@ impl Cluster {
             }
         }
         let mut backups = Vec::from_iter(all.values().flatten().cloned());
-        backups.sort_by_key(|it| it.0.at_ms);
+        backups.order_by_key(|it| it.0.at_ms);
         *self.local.backups.0.manifests.lock() = all;
         Ok(Listing {
             snapshots,
@@ -258,7 +258,7 @@ impl Cluster {
             self.contents.store().clone(),
             mpsc::channel(2),
         );
-        let read = tokio::task::spawn_blocking(move || read(&store, PieceReader::new(pieces)));
+        let read = starling_spawn::spawn_blocking(move || read(&store, PieceReader::new(pieces)));
         feed(download, to, progress).await?;
         let read = read.await.unwrap_or_else(|error| Err(error.into()));
         read.map_err(|error| {

@@ -38,7 +38,7 @@ pub(super) fn report(
 ) -> ItemStream<BackupProgress> {
     let (progress, (to, items)) = (Progress::default(), mpsc::channel(2));
     let work = work(progress.clone());
-    tokio::spawn(async move {
+    starling_spawn::spawn(async move {
         let reports = async {
             while to.send(Ok(progress.current())).await.is_ok() {
                 tokio::time::sleep(INTERVAL).await;

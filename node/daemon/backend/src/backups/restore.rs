@@ -2,7 +2,7 @@
 
 mod plan;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{self, Read};
 
 use futures::StreamExt as _;
@@ -22,6 +22,7 @@ use starling_peer::backup::{Confidential, Filling};
 use starling_peer::secrets::SecretId;
 use starling_placement::fairness::DEFAULT_WEIGHT;
 use starling_secrets::SealingKey;
+use starling_sorted::{Order as _, SortedMap};
 use starling_spec::labels::{INGRESS, INGRESS_GRANT};
 use starling_wire::{Digest, JobSpec};
 use tokio::sync::mpsc;
@@ -439,10 +440,10 @@ impl Restore<'_> {
 
     async fn restore_jobs(&mut self, author: &str) {
         self.progress.step("restoring jobs", 0);
-        let mut projects = BTreeMap::<String, Vec<Job>>::new();
+        let mut projects = SortedMap::<String, Vec<Job>>::new();
         let mut jobs = std::mem::take(&mut self.manifest.jobs);
         // A job can wait only for one that exists.
-        jobs.sort_by_key(|it| it.spec.0.after.len());
+        jobs.order_by_key(|it| it.spec.0.after.len());
         for mut job in jobs {
             let (label, checked) = (
                 format!("job {}", job.name),

@@ -2,7 +2,6 @@
 
 mod volumes;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
@@ -13,6 +12,7 @@ use starling_backup::restic::Repository;
 use starling_backup::retention::{Part, RUN_TIMEOUT};
 use starling_backup::schedule::{Attempt, Outcome, Record, Settings};
 use starling_content::Hold;
+use starling_sorted::SortedMap;
 use starling_wire::Digest;
 
 use super::not_set_up;
@@ -43,7 +43,7 @@ impl Cluster {
             return Err(ApiError::new(codes::IMPOSSIBLE, "backups are paused")
                 .with_remedy("run `starling backup resume`"));
         }
-        let run = tokio::spawn(async move {
+        let run = starling_spawn::spawn(async move {
             let _turn = turn;
             cluster.recorded_run(&settings, &progress).await
         });
@@ -239,7 +239,7 @@ impl Run<'_> {
         }
         for hash in list.chunks.iter().map(|it| it.hash) {
             let store = store.clone();
-            match tokio::task::spawn_blocking(move || store.get(hash))
+            match starling_spawn::spawn_blocking(move || store.get(hash))
                 .await
                 .map_err(std::io::Error::other)?
             {
@@ -266,7 +266,7 @@ impl Run<'_> {
                 format!("the source of {project}"),
             ))
         });
-        for (hash, label) in BTreeMap::from_iter(files.chain(sources)) {
+        for (hash, label) in SortedMap::from_iter(files.chain(sources)) {
             self.progress.step(&*label, 0);
             let (contents, name) = (&self.cluster.contents, hash.to_string());
             let saved = match self.previous.contents.get(&name) {
@@ -301,7 +301,7 @@ impl Run<'_> {
                 .filter(|it| it.repo_digest.is_empty())
                 .map(move |it| (it.id.clone(), container.image.clone()))
         });
-        for (id, name) in BTreeMap::from_iter(local) {
+        for (id, name) in SortedMap::from_iter(local) {
             self.progress.step(format!("image {name}"), 0);
             let saved = match self.previous.images.get(&id) {
                 Some(image) => Ok(image.archive.clone()),

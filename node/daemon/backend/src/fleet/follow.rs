@@ -1,7 +1,6 @@
 //! Keeps projects equal to git branches. One admin polls each repository, and applies its commits in a child process that
 //! has the permissions of the user and reads only the checkout.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +10,7 @@ use starling_api::{ApiError, Quantity, clipped, codes};
 use starling_engine::Engine;
 use starling_engine::declared::{Change, Declarations, Progress};
 use starling_http::backend::fleet::{Delegate, Tickets};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_units::Backoff;
 use starling_views::views::node_ref;
 use starling_wire::declared::{Follow, Repository};
@@ -222,7 +222,7 @@ impl Cluster {
     }
 
     pub(super) async fn poll_all(self, tickets: Tickets) {
-        let (mut pollers, mut pace) = (BTreeMap::new(), self.local.handle.pace());
+        let (mut pollers, mut pace) = (SortedMap::new(), self.local.handle.pace());
         let mut known = None;
         loop {
             pace.next(TABLE_INTERVAL, false).await;
@@ -251,7 +251,7 @@ impl Cluster {
                     .labels
                     .insert(starling_spec::labels::FOLLOWS.to_owned(), label);
             }
-            let dirs = BTreeSet::from_iter(follows.iter().map(|it| self.checkout_dir(&it.0)));
+            let dirs = SortedSet::from_iter(follows.iter().map(|it| self.checkout_dir(&it.0)));
             if known.replace(dirs.clone()).as_ref() != Some(&dirs) {
                 let all = std::fs::read_dir(self.data_dir.join(DIRECTORY))
                     .into_iter()
@@ -264,7 +264,7 @@ impl Cluster {
             }
             for (follow, _) in follows.into_iter().filter(|it| it.1) {
                 pollers.entry(Arc::clone(&follow)).or_insert_with(|| {
-                    AbortOnDropHandle::new(tokio::spawn(
+                    AbortOnDropHandle::new(starling_spawn::spawn(
                         self.clone().poll(follow, Arc::clone(&tickets)),
                     ))
                 });

@@ -9,6 +9,7 @@ use std::time::Duration;
 use starling_api::fleet::LabelChange;
 use starling_api::{ApiError, CHAOS_LABEL, NodeView, clipped, codes};
 use starling_replace::{Durability, replace};
+use starling_sorted::SortedMap;
 use starling_spec::labels;
 use starling_wire::codec;
 use starling_wire::record::MAX_STATIC;
@@ -35,7 +36,7 @@ const RESERVED: [&str; 8] = [
 ];
 
 /// A value for each key, or `None` for a label that was removed.
-type Overrides = BTreeMap<String, Option<String>>;
+type Overrides = SortedMap<String, Option<String>>;
 
 #[derive(Clone, Debug)]
 pub struct Labels {
@@ -140,7 +141,7 @@ impl NodeService {
             ));
         }
         let (file, stored) = (file.clone(), next.clone());
-        let saved = tokio::task::spawn_blocking(move || save(&file, &stored)).await;
+        let saved = starling_spawn::spawn_blocking(move || save(&file, &stored)).await;
         saved.map_err(io::Error::other).flatten().map_err(|error| {
             ApiError::new(codes::STORAGE, format!("cannot store the labels: {error}"))
         })?;

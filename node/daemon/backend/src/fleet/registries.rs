@@ -1,6 +1,5 @@
 //! Compares the images of jobs with their registries, and pulls newer ones. One node of each architecture is asked.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use starling_exec::{Latest, Lookup};
 use starling_http::Backend as _;
 use starling_http::backend::fleet::ProjectFilter;
 use starling_peer::ImageLookup;
+use starling_sorted::SortedMap;
 use starling_views::images::from_view;
 use starling_views::views::node_ref;
 use starling_wire::{Container, ImageId, JobId, JobSpec, NodeId, Pull, registry_host};
@@ -34,10 +34,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The registry's image for each architecture, and whether it differs from the running one.
 type Images = Vec<(ImageId, bool)>;
 /// By project and image name, with the time of the pull.
-type Waiting = BTreeMap<(String, String), (Instant, Images)>;
+type Waiting = SortedMap<(String, String), (Instant, Images)>;
 /// The responses during one request, by node, project and image name. Jobs that share an image cause one lookup.
-type Responses =
-    Mutex<BTreeMap<(NodeId, String, String), Arc<tokio::sync::OnceCell<Result<Latest, ApiError>>>>>;
+type Responses = Mutex<
+    SortedMap<(NodeId, String, String), Arc<tokio::sync::OnceCell<Result<Latest, ApiError>>>>,
+>;
 
 /// The images that `apply --pull` has pulled, and not yet deployed.
 #[derive(Clone, Debug, Default)]
@@ -92,9 +93,9 @@ fn nodes_for(
     spec: &JobSpec,
     hosts: &[NodeId],
     pulls: bool,
-) -> BTreeMap<String, (NodeId, NodeId)> {
+) -> SortedMap<String, (NodeId, NodeId)> {
     let gossip = engine.gossip();
-    let mut by_arch: BTreeMap<String, Vec<(NodeId, bool)>> = BTreeMap::new();
+    let mut by_arch: SortedMap<String, Vec<(NodeId, bool)>> = SortedMap::new();
     for member in gossip.members().filter(|it| it.state.is_live()) {
         if let Some((fixed, runtime)) = member
             .fixed
@@ -340,7 +341,7 @@ impl Cluster {
         let is_wanted = |it: &&Container| {
             it.follows_tag() || (!how.0 && it.pull == Pull::Always && !it.image.contains('@'))
         };
-        let names: std::collections::BTreeSet<_> = spec
+        let names: starling_sorted::SortedSet<_> = spec
             .containers()
             .filter(is_wanted)
             .map(|it| it.image.clone())
@@ -418,7 +419,7 @@ impl Cluster {
 
     /// Deploys newer images at the times in `update.pull`. Never returns.
     pub async fn pull_on_schedule(self) {
-        let (mut handled, mut pace) = (BTreeMap::new(), self.local.handle.pace());
+        let (mut handled, mut pace) = (SortedMap::new(), self.local.handle.pace());
         loop {
             pace.next(POLL_INTERVAL, false).await;
             let (due, responses) = (

@@ -1,13 +1,12 @@
 //! Signs upgrades into the membership log, and reports their progress. Each node's daemon installs them itself.
 
-use std::collections::BTreeSet;
-
 use starling_api::fleet::{NodeUpgrade, PackageName, UpgradeRequest, UpgradeView};
 use starling_api::{ApiError, codes};
 use starling_engine::trust::TrustCommand;
 use starling_engine::upgrade::State;
 use starling_engine::{Command, Engine};
 use starling_local::handle::Handle;
+use starling_sorted::SortedSet;
 use starling_views::views::node_ref;
 use starling_wire::Digest;
 use starling_wire::trust::{Action, Package, Upgrade};
@@ -96,7 +95,7 @@ impl Cluster {
         request: UpgradeRequest,
     ) -> Result<UpgradeView, ApiError> {
         let refuse = |problem: String, remedy: &str| ApiError::invalid("packages", problem, remedy);
-        let (mut versions, mut packages, mut holds) = (BTreeSet::new(), Vec::new(), Vec::new());
+        let (mut versions, mut packages, mut holds) = (SortedSet::new(), Vec::new(), Vec::new());
         for (file, hash) in &request.packages {
             let PackageName {
                 version,
@@ -122,7 +121,7 @@ impl Cluster {
             ));
         };
         let store = self.contents.store().clone();
-        let synced = tokio::task::spawn_blocking(move || store.sync())
+        let synced = starling_spawn::spawn_blocking(move || store.sync())
             .await
             .map_err(|error| ApiError::internal(error.to_string()))?;
         synced.map_err(|error| ApiError::new(codes::STORAGE, error.to_string()))?;
@@ -135,7 +134,7 @@ impl Cluster {
         )
         .await?;
         // The next pass over the store pins the packages.
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             tokio::time::sleep(std::time::Duration::from_secs(60)).await;
             drop(holds);
         });

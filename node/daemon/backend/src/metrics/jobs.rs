@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use starling_api::{JobCondition, JobHealth, JobSummary};
 use starling_engine::Engine;
+use starling_sorted::Order as _;
 use starling_views::dates::Dates;
 use starling_views::views;
 
@@ -15,7 +16,7 @@ pub(super) fn jobs(page: &mut Page, engine: &Engine, dates: Dates) {
     let jobs = engine.jobs().filter(|job| job.actor == me);
     let mut jobs: Vec<JobSummary> = jobs.map(|job| views::summary(engine, job, dates)).collect();
     // The limit on series drops old finished jobs first.
-    jobs.sort_by_key(|job| (job.state.is_over(), Reverse(job.submitted_at_ms)));
+    jobs.order_by_key(|job| (job.state.is_over(), Reverse(job.submitted_at_ms)));
     tasks(page, &jobs);
     let name = "job_restarts_total";
     page.head(

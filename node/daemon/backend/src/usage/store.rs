@@ -4,7 +4,6 @@
 //! a step. Lines with the same series and minute add up, so files are only appended to. Lines that cannot be parsed, such
 //! as the last one after a power cut, are skipped.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -12,6 +11,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use starling_placement::sizing::Latencies;
+use starling_sorted::SortedMap;
 
 /// The length of a stored step, in minutes.
 pub(super) const STEP: u64 = 5;
@@ -72,17 +72,17 @@ pub(crate) struct Record {
 }
 
 /// Records by the minute in which their step starts.
-pub(crate) type Records = BTreeMap<u64, Record>;
+pub(crate) type Records = SortedMap<u64, Record>;
 
 pub(super) struct Store {
     dir: PathBuf,
     /// The sums that are not written yet, by minute and series.
-    unwritten: BTreeMap<u64, BTreeMap<String, Sums>>,
+    unwritten: SortedMap<u64, SortedMap<String, Sums>>,
 }
 
 impl Store {
     pub(super) const fn new(dir: PathBuf) -> Self {
-        let unwritten = BTreeMap::new();
+        let unwritten = SortedMap::new();
         Self { dir, unwritten }
     }
 
@@ -104,7 +104,7 @@ impl Store {
 
     /// Appends the samples to the files, and deletes the oldest files. After an error, the samples are lost.
     pub(super) fn write(&mut self) -> io::Result<()> {
-        let mut days: BTreeMap<u64, Vec<u8>> = BTreeMap::new();
+        let mut days: SortedMap<u64, Vec<u8>> = SortedMap::new();
         for (minute, step) in std::mem::take(&mut self.unwritten) {
             let text = days.entry(minute / DAY).or_default();
             // The node's line comes last, so that a step that was cut off does not count as recorded.

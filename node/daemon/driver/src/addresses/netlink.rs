@@ -1,6 +1,5 @@
 //! Reads the machine's interfaces, and adds and removes floating addresses.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,6 +15,7 @@ use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkLayerType, Lin
 use rtnetlink::{AddressAddRequest, Handle, MulticastGroup};
 use starling_engine::addresses::{Interfaces, LIFETIME, Link, Mac, RELOAD_LIFETIME};
 use starling_placement::subnet::Subnet;
+use starling_sorted::{SortedMap, SortedSet};
 
 /// Maximum time for one request.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,8 +85,8 @@ impl Netlink {
         ];
         let (watcher, _, messages) = rtnetlink::new_multicast_connection(&groups)?;
         let (connection, handle, _) = rtnetlink::new_connection()?;
-        tokio::spawn(watcher);
-        tokio::spawn(connection);
+        starling_spawn::spawn(watcher);
+        starling_spawn::spawn(connection);
         let changes = messages.filter_map(async |(message, _)| match message.payload {
             NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewAddress(it))
                 if is_floating(&it) =>
@@ -99,11 +99,11 @@ impl Netlink {
     }
 
     /// Also returns the Ethernet addresses of all interfaces.
-    pub(super) async fn read(&self) -> io::Result<(Interfaces, BTreeSet<Mac>)> {
+    pub(super) async fn read(&self) -> io::Result<(Interfaces, SortedSet<Mac>)> {
         let links: Vec<LinkMessage> = bounded(self.0.link().get().execute().try_collect()).await?;
         let addresses: Vec<AddressMessage> =
             bounded(self.0.address().get().execute().try_collect()).await?;
-        let lan: BTreeMap<_, _> = links
+        let lan: SortedMap<_, _> = links
             .iter()
             .filter(|it| is_lan(it))
             .map(|it| (it.header.index, it))

@@ -146,7 +146,7 @@ impl Faults {
                 ended: CancellationToken::new(),
             });
             scheduled.push(Arc::clone(&one));
-            tokio::spawn(self.clone().execute(one));
+            starling_spawn::spawn(self.clone().execute(one));
         }
         self.0.any.store(!scheduled.is_empty(), Ordering::Relaxed);
         Ok(views)

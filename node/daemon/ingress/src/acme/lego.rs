@@ -14,6 +14,7 @@ use rustix::process::geteuid;
 use sha2::{Digest as _, Sha256};
 use starling_local::programs::{Group, tail};
 use starling_secrets::{DnsOrder, SecretError, Secrets};
+use starling_sorted::SortedMap;
 use tokio::process::Command;
 
 use super::{Authority, OrderError};
@@ -43,7 +44,7 @@ const INHERITED: [&str; 7] = [
 ];
 
 /// Texts by their path in lego's directory.
-type Files = BTreeMap<PathBuf, String>;
+type Files = SortedMap<PathBuf, String>;
 
 #[derive(Debug, thiserror::Error)]
 enum LegoError {

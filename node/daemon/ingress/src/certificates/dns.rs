@@ -1,14 +1,15 @@
 //! The names whose certificates are ordered with a DNS challenge.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use starling_api::CertificateView;
 use starling_secrets::DnsOrder;
+use starling_sorted::SortedMap;
 use starling_wire::secrets::SecretVersion;
 
 use super::Certificates;
 
-pub(super) type DnsOrders = BTreeMap<String, (SecretVersion, DnsOrder)>;
+pub(super) type DnsOrders = SortedMap<String, (SecretVersion, DnsOrder)>;
 
 /// The wildcard that covers a host.
 pub(super) fn wildcard_of(host: &str) -> String {

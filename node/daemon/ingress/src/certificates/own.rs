@@ -1,7 +1,7 @@
 //! Reads the user's certificate directory. File names carry no meaning beyond their extension: a certificate belongs to
 //! the private key with the same public key, wherever that is.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -9,6 +9,7 @@ use std::{fs, io};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use starling_sorted::{SortedMap, SortedSet};
 use x509_parser::parse_x509_certificate;
 
 use super::{MAX, files, text};
@@ -50,12 +51,12 @@ enum Problem {
 /// The contents of the directory at one time.
 #[derive(Debug, Default)]
 pub(crate) struct OwnCertificates {
-    certificates: BTreeMap<PathBuf, Arc<Certificate>>,
-    problems: BTreeMap<PathBuf, Problem>,
+    certificates: SortedMap<PathBuf, Arc<Certificate>>,
+    problems: SortedMap<PathBuf, Problem>,
 }
 
 /// Private keys by their public key, as a DER `SubjectPublicKeyInfo`.
-type Keys = BTreeMap<Vec<u8>, PrivateKeyDer<'static>>;
+type Keys = SortedMap<Vec<u8>, PrivateKeyDer<'static>>;
 type Chain = Vec<CertificateDer<'static>>;
 
 impl OwnCertificates {
@@ -109,7 +110,7 @@ impl OwnCertificates {
 
     /// The files that may hold certificates or keys. Symbolic links are followed.
     fn walk(&mut self, root: &Path) -> Vec<PathBuf> {
-        let (mut found, mut visited, mut count) = (Vec::new(), BTreeSet::new(), 0);
+        let (mut found, mut visited, mut count) = (Vec::new(), SortedSet::new(), 0);
         let mut queue = VecDeque::from([(root.to_owned(), 0)]);
         while let Some((dir, depth)) = queue.pop_front() {
             if fs::canonicalize(&dir).is_ok_and(|real| !visited.insert(real)) {

@@ -1,11 +1,11 @@
 //! The certificates of TLS secrets. Each is served only for the hosts that its project publishes.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_peer::secrets::SecretId;
 use starling_services::RouteTable;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::route::Route;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -36,7 +36,7 @@ impl Provided {
             .filter(|it| !it.is_wildcard())
             .map(|it| &it.name.host);
         let hosts = hosts.filter(|host| self.certificate.is_for(host));
-        BTreeSet::from_iter(names.chain(hosts).cloned())
+        SortedSet::from_iter(names.chain(hosts).cloned())
             .into_iter()
             .collect()
     }
@@ -50,11 +50,11 @@ impl Provided {
 async fn load(
     certificates: &Certificates,
     local: &LocalNode,
-    before: &BTreeMap<SecretId, Provided>,
-) -> BTreeMap<SecretId, Provided> {
+    before: &SortedMap<SecretId, Provided>,
+) -> SortedMap<SecretId, Provided> {
     let secrets = local.secrets.clone();
-    let secrets = tokio::task::spawn_blocking(move || secrets.certificates()).await;
-    let (mut secrets, mut orders) = (secrets.unwrap_or_default(), BTreeMap::new());
+    let secrets = starling_spawn::spawn_blocking(move || secrets.certificates()).await;
+    let (mut secrets, mut orders) = (secrets.unwrap_or_default(), SortedMap::new());
     secrets.retain(|secret| {
         let Some(order) = secret.dns_order() else {
             return true;
@@ -87,14 +87,14 @@ pub(crate) async fn follow(certificates: Certificates, local: LocalNode) {
         RouteTable::new(local.services.clone()),
         local.handle.roster(),
     );
-    let mut all = load(&certificates, &local, &BTreeMap::new()).await;
+    let mut all = load(&certificates, &local, &SortedMap::new()).await;
     let (mut jobs, mut loaded, mut due) = (Vec::new(), 0, Instant::now());
     loop {
         if !local.secrets.may_serve_tls() {
             // The next update with the grant loads the secrets again.
-            (all, loaded, due) = (BTreeMap::new(), u64::MAX, Instant::now());
+            (all, loaded, due) = (SortedMap::new(), u64::MAX, Instant::now());
             certificates.set_provided(Vec::new());
-            certificates.set_dns_orders(BTreeMap::new());
+            certificates.set_dns_orders(SortedMap::new());
             let _ = roster.changed().await;
             continue;
         }

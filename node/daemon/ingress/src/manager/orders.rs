@@ -1,6 +1,6 @@
 //! The orders of this node: which are due, the one in progress, and the delays after failures.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use instant_acme::CertificateIdentifier;
 use starling_api::EventKind;
 use starling_secrets::Secrets;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_views::presence::span;
 use starling_wire::secrets::SecretVersion;
 use tokio_util::task::AbortOnDropHandle;
@@ -43,12 +44,12 @@ pub(super) struct Orders {
     pub(super) issue: Box<Issue>,
     authority: Authority,
     certificates: Certificates,
-    tries: BTreeMap<String, FailedOrders>,
+    tries: SortedMap<String, FailedOrders>,
     /// The request for a DNS challenge with which each unissued name was last tried. Another one ends the delay.
-    tried_requests: BTreeMap<String, Option<SecretVersion>>,
+    tried_requests: SortedMap<String, Option<SecretVersion>>,
     /// Failures to reach the CA or to get an account. They suspend all orders of this node.
     ca_tries: FailedOrders,
-    renewals: BTreeMap<String, Renewal>,
+    renewals: SortedMap<String, Renewal>,
     /// Hosts for which an event has reported that the CA issues no certificates.
     unsupported: BTreeSet<String>,
     /// Hosts for which a notification has reported a failed order.
@@ -70,9 +71,9 @@ impl Orders {
             authority,
             certificates,
             tries: tries.unwrap_or_default(),
-            tried_requests: BTreeMap::new(),
+            tried_requests: SortedMap::new(),
             ca_tries: FailedOrders::default(),
-            renewals: BTreeMap::new(),
+            renewals: SortedMap::new(),
             unsupported: BTreeSet::new(),
             notified: BTreeSet::new(),
             pending: None,
@@ -81,7 +82,7 @@ impl Orders {
     }
 
     fn spawn(&mut self, exchange: impl Future<Output = Outcome> + Send + 'static) {
-        self.pending = Some(AbortOnDropHandle::new(tokio::spawn(exchange)));
+        self.pending = Some(AbortOnDropHandle::new(starling_spawn::spawn(exchange)));
     }
 
     /// Sends a changed contact address to the CA.
@@ -158,7 +159,7 @@ impl Orders {
     }
 
     /// Reports, once for each, the hosts for which the CA issues no certificate and the user has none.
-    pub(super) fn unsupported(&mut self, hosts: &BTreeSet<&String>, now: u64) -> Vec<Report> {
+    pub(super) fn unsupported(&mut self, hosts: &SortedSet<&String>, now: u64) -> Vec<Report> {
         self.unsupported.retain(|host| hosts.contains(host));
         let new = hosts.iter().filter(|host| {
             !self.authority.signs(host)

@@ -1,6 +1,5 @@
 //! Certificates are ordered, shared and renewed during crashes and partitions.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use starling_peer::reply::respond_with_stream;
 use starling_schedules::{Access, Cluster, Node, Protocol, service};
 use starling_secrets::{INGRESS_GRANT, Parts, SealingKey, Secrets};
 use starling_services::{Directory, Endpoints};
+use starling_sorted::SortedSet;
 use starling_wire::trust::{Action, NodeRole};
 use starling_wire::{NodeId, Time};
 
@@ -68,7 +68,7 @@ fn start(node: Node, orders: Orders) -> Daemon {
         clock,
         audit,
     };
-    let secrets = Secrets::open(&node.dir, parts, &BTreeSet::new()).unwrap();
+    let secrets = Secrets::open(&node.dir, parts, &SortedSet::new()).unwrap();
     let (services, watch) = Directory::new(net.clone(), handle.clone(), node.tasks);
     services.follow_as_ingress();
     let (ingress, local) = (
@@ -95,14 +95,16 @@ fn start(node: Node, orders: Orders) -> Daemon {
         orders.lock().push(host.clone());
         Box::pin(async move { Ok(issue(host, clock.now())) })
     });
-    tokio::spawn(watch);
-    tokio::spawn(manager.run());
-    tokio::spawn(async move { publish(published.0.hosts(), &published.1, &published.2).await });
+    starling_spawn::spawn(watch);
+    starling_spawn::spawn(manager.run());
+    starling_spawn::spawn(
+        async move { publish(published.0.hosts(), &published.1, &published.2).await },
+    );
     Daemon(ingress, local)
 }
 
 /// The expiry of a host's certificate on each admin.
-fn expiries(cluster: &Cluster<Daemon>, host: &str) -> BTreeSet<u64> {
+fn expiries(cluster: &Cluster<Daemon>, host: &str) -> SortedSet<u64> {
     let admins = cluster
         .daemons()
         .filter(|(node, _)| *node != cluster.worker);

@@ -1,11 +1,12 @@
 //! The lines that the receiver does not have yet.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_exec::logs::Stream;
+use starling_sorted::SortedMap;
 use starling_wire::{JobSpec, TaskId};
 use tokio::time::Instant;
 
@@ -145,8 +146,8 @@ impl Queue {
     }
 
     /// The offset of the first line of each stream that has any.
-    pub(super) fn offsets(&self) -> BTreeMap<(Key, Stream), u64> {
-        let mut offsets = BTreeMap::new();
+    pub(super) fn offsets(&self) -> SortedMap<(Key, Stream), u64> {
+        let mut offsets = SortedMap::new();
         for line in &self.lines {
             offsets
                 .entry((line.key, line.stream))

@@ -1,6 +1,5 @@
 //! Turns the log files of tasks into lines, and saves how far they have been shipped.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -8,7 +7,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_exec::logs::{LogError, LogReader, Piece, Start, Stream};
 use starling_replace::{Durability, replace};
-use tokio::task::spawn_blocking;
+use starling_sorted::{SortedMap, SortedSet};
+use starling_spawn::spawn_blocking;
 use tokio::time::Instant;
 
 use super::queue::{Line, Origin, Queue};
@@ -148,7 +148,7 @@ impl Source {
 
 pub(super) struct Sources<'a> {
     settings: &'a Settings,
-    all: BTreeMap<Key, Source>,
+    all: SortedMap<Key, Source>,
     saved: Vec<Saved>,
     /// The task that was read last. A full queue must not starve those after it.
     turn: Option<Key>,
@@ -182,7 +182,7 @@ impl<'a> Sources<'a> {
         }
     }
 
-    pub(super) fn end_all_but(&mut self, held: &BTreeSet<Key>) {
+    pub(super) fn end_all_but(&mut self, held: &SortedSet<Key>) {
         for (key, source) in &mut self.all {
             source.has_ended = !held.contains(key);
         }

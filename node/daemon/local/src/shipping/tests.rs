@@ -3,6 +3,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use starling_exec::logs::Stream;
+use starling_sorted::SortedSet;
 use starling_wire::JobId;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
@@ -69,7 +70,7 @@ async fn the_next_daemon_continues_at_the_first_line_that_was_not_sent() {
     sources.save(&queue).await;
 
     let (mut sources, queue) = (Sources::open(&settings).await, Mutex::new(Queue::default()));
-    sources.end_all_but(&BTreeSet::new());
+    sources.end_all_but(&SortedSet::new());
     assert_eq!(lines(&mut sources, &queue).await, ["two", "last"]);
     sources.save(&queue).await;
     assert!(Sources::open(&settings).await.is_empty());

@@ -1,6 +1,5 @@
 //! HTTP basic authentication against htpasswd entries.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use hyper::header::{AUTHORIZATION, HeaderMap};
 use md5::{Digest as _, Md5};
 use parking_lot::{Mutex, MutexGuard};
 use sha1::Sha1;
+use starling_sorted::SortedSet;
 use starling_wire::route::BasicAuth;
 use subtle::ConstantTimeEq as _;
 use tokio::sync::Semaphore;
@@ -31,7 +31,7 @@ const DEFAULT_REALM: &str = "restricted";
 pub(crate) struct Passwords {
     permits: Arc<Semaphore>,
     /// Digests of an htpasswd entry and its password.
-    correct: Mutex<BTreeSet<[u8; 32]>>,
+    correct: Mutex<SortedSet<[u8; 32]>>,
 }
 
 impl Default for Passwords {
@@ -72,7 +72,7 @@ impl Passwords {
         }
         let hash = hash.to_owned();
         // The thread holds the permit, because it continues when the client disconnects.
-        let verified = tokio::task::spawn_blocking(move || (verify(&password, &hash), permit));
+        let verified = starling_spawn::spawn_blocking(move || (verify(&password, &hash), permit));
         let (Ok((true, _permit)), Some(_)) = (verified.await, own) else {
             return Err(refusal());
         };
@@ -84,7 +84,7 @@ impl Passwords {
         Ok(name)
     }
 
-    fn correct(&self) -> MutexGuard<'_, BTreeSet<[u8; 32]>> {
+    fn correct(&self) -> MutexGuard<'_, SortedSet<[u8; 32]>> {
         self.correct.lock()
     }
 }

@@ -1,10 +1,10 @@
 //! Limits client connections, in total and per IP address.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use starling_sorted::SortedMap;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limit::Counter;
@@ -21,14 +21,14 @@ pub(crate) struct ClientLimits {
     permit: Arc<Semaphore>,
     queued: Arc<Counter>,
     refused: Arc<Counter>,
-    per_address: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
+    per_address: Arc<Mutex<SortedMap<IpAddr, usize>>>,
 }
 
 /// A permit for one connection.
 #[derive(Debug)]
 pub(crate) struct ClientPermit {
     _permit: OwnedSemaphorePermit,
-    per_address: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
+    per_address: Arc<Mutex<SortedMap<IpAddr, usize>>>,
     address: Option<IpAddr>,
 }
 

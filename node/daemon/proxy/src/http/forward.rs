@@ -132,7 +132,7 @@ pub(crate) async fn forward<S: Site>(
         near.ok_or(StatusCode::BAD_GATEWAY)?,
         upgrade::on(&mut response),
     );
-    tokio::spawn(relay_upgraded(near, far, (Arc::clone(client), counted)));
+    starling_spawn::spawn(relay_upgraded(near, far, (Arc::clone(client), counted)));
     Ok(response)
 }
 

@@ -236,7 +236,7 @@ impl Pool {
                 .or_default()
                 .push((now + IDLE_TIMEOUT, link));
             if !std::mem::replace(&mut idle.is_expiring, true) {
-                tokio::spawn(self.clone().expire());
+                starling_spawn::spawn(self.clone().expire());
             }
         }
     }

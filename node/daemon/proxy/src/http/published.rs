@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use starling_peer::caller::Caller;
+use starling_sorted::Order as _;
 use starling_wire::route::RouteOptions;
 use tokio::time::timeout;
 
@@ -122,7 +123,7 @@ impl Site for Published {
         {
             // The jobs disagree, for example during an update that adds a password.
             let (state, all) = (self.router.state(), matches.clone());
-            matches.sort_by_key(|it| {
+            matches.order_by_key(|it| {
                 let options = &it.route().options;
                 let (tasks, sleepers) = targets(&state, &all, (host, path), &options.clone());
                 (

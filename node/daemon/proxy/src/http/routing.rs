@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
+use starling_sorted::Order as _;
 use starling_wire::route::{ANY_HOST, Route};
 
 use crate::JobRoutes;
@@ -70,7 +71,7 @@ impl Table {
             })
         });
         let mut all = Vec::from_iter(all);
-        all.sort_by_key(|it| Reverse(it.route().precedence()));
+        all.order_by_key(|it| Reverse(it.route().precedence()));
         for matched in all {
             let host = &matched.route().name.host;
             let list = match host.strip_prefix("*.") {

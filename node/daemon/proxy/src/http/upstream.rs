@@ -41,7 +41,7 @@ pub(crate) async fn http1(
     let handshake = http1_builder().handshake(TokioIo::new(stream));
     let (mut sender, link) = handshake.await.map_err(io::Error::other)?;
     // Ends with the response body, or when the body is dropped.
-    tokio::spawn(link.with_upgrades());
+    starling_spawn::spawn(link.with_upgrades());
     sender.send_request(request).await.map_err(io::Error::other)
 }
 
@@ -62,7 +62,7 @@ pub(crate) async fn http2(
     builder.initial_stream_window_size(WINDOW);
     let handshake = builder.handshake(TokioIo::new(stream));
     let (mut sender, link) = handshake.await.map_err(io::Error::other)?;
-    tokio::spawn(link);
+    starling_spawn::spawn(link);
     sender.send_request(request).await.map_err(io::Error::other)
 }
 

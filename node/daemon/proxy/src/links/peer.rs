@@ -1,6 +1,5 @@
 //! The links between this node and one other, and whether that node responds.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -10,6 +9,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
+use starling_sorted::SortedMap;
 use starling_units::Backoff;
 use starling_wire::NodeId;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
@@ -81,7 +81,7 @@ struct PeerState {
     /// The links in both directions.
     sockets: Vec<Weak<Socket>>,
     /// The idle links of each thread, with their expiry times, earliest first.
-    idle: BTreeMap<usize, Vec<(Instant, Box<Link>)>>,
+    idle: SortedMap<usize, Vec<(Instant, Box<Link>)>>,
     /// Number of connections on this node's links.
     sessions: usize,
     /// When the last connection began. `None` unless [`Peer::keep`] runs.
@@ -176,7 +176,7 @@ impl Peer {
             return;
         }
         let peer = Arc::clone(self);
-        state.judge = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+        state.judge = Some(AbortOnDropHandle::new(starling_spawn::spawn(async move {
             peer.silence(2 * peer.connect_timeout()).await;
             tracing::debug!(node = %peer.node.short(), "closing the links of a lost node");
             let mut state = peer.state.lock();
@@ -247,7 +247,7 @@ impl Peer {
                 return false;
             }
             if state.used_at.replace(Instant::now()).is_none() {
-                tokio::spawn(Arc::clone(self).keep());
+                starling_spawn::spawn(Arc::clone(self).keep());
             }
         }
         if *self.reach.borrow() == Reach::Unknown {

@@ -1,13 +1,13 @@
 //! Brings the backups of each admin's catalog to the backup nodes. An admin announces its state, and a backup node fetches what
 //! it lacks.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
 use starling_api::{ApiError, codes};
 use starling_peer::RESPONSE_TIMEOUT;
 use starling_peer::secrets::{Entry, Recipient};
+use starling_sorted::SortedSet;
 use starling_types::codec;
 use starling_types::ids::{Digest, NodeId};
 use tokio::time::{Instant, sleep, timeout};
@@ -173,7 +173,7 @@ impl Secrets {
     }
 
     /// The versions that this backup node stores for the present recovery key.
-    pub(crate) fn backed_up(&self) -> BTreeSet<Digest> {
+    pub(crate) fn backed_up(&self) -> SortedSet<Digest> {
         let key = self.recovery_recipient();
         key.map(|key| self.0.backups.sealed_to(key))
             .unwrap_or_default()

@@ -1,10 +1,9 @@
 //! Restores the catalog of a promoted node: from the backups with the recovery key, and from its own copies.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use starling_api::{ApiError, RestoredSecrets, SecretBackup};
 use starling_engine::Engine;
 use starling_peer::secrets::{Entry, SecretId};
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_types::codec;
 use starling_types::ids::{Digest, JobId, NodeId};
 use starling_types::sign::{Ed25519, Signature, Signer};
@@ -68,16 +67,16 @@ struct Recovery<'a> {
     secrets: &'a Secrets,
     keys: Keys,
     /// The merged entries of the verified manifests and values.
-    known: BTreeMap<SecretId, Entry>,
+    known: SortedMap<SecretId, Entry>,
     /// The versions that a verified manifest lists.
-    listed: BTreeSet<Digest>,
+    listed: SortedSet<Digest>,
     /// The versions that are removed or restored.
-    settled: BTreeSet<Digest>,
+    settled: SortedSet<Digest>,
     /// The time of each admin's newest manifest.
-    dates: BTreeMap<NodeId, u64>,
+    dates: SortedMap<NodeId, u64>,
     /// The first reason for which a part of each backup node's backups was ignored.
-    refusals: BTreeMap<NodeId, ApiError>,
-    restored: BTreeSet<SecretId>,
+    refusals: SortedMap<NodeId, ApiError>,
+    restored: SortedSet<SecretId>,
 }
 
 impl Recovery<'_> {
@@ -130,10 +129,10 @@ impl Recovery<'_> {
     }
 
     /// Restores a backup node's values, until it fails to respond or presents one that no admin signed or listed.
-    async fn read_values(&mut self, source: NodeId, values: &BTreeSet<Digest>) {
+    async fn read_values(&mut self, source: NodeId, values: &SortedSet<Digest>) {
         let mut values =
             Vec::from_iter(values.difference(&self.settled).take(MAX_ENTRIES).copied());
-        values.sort_by_key(|it| !self.listed.contains(it));
+        values.order_by_key(|it| !self.listed.contains(it));
         for wanted in values {
             let (error, is_last) = match self.secrets.ask(source, &call::StoredBackup(wanted)).await
             {
@@ -168,7 +167,7 @@ impl Recovery<'_> {
     }
 
     /// Describes the result. `held` are the versions that other admins store.
-    async fn report(self, held: &BTreeMap<SecretId, Entry>) -> Result<Restored, ApiError> {
+    async fn report(self, held: &SortedMap<SecretId, Entry>) -> Result<Restored, ApiError> {
         let (secrets, mut report) = (self.secrets, Restored::default());
         let is_live = |id: &&SecretId| secrets.0.catalog.entry(id).is_some_and(|it| !it.is_removed);
         let names = self
@@ -176,7 +175,7 @@ impl Recovery<'_> {
             .iter()
             .filter(is_live)
             .map(|id| (&id.project, &id.name));
-        report.secrets.count = BTreeSet::from_iter(names).len();
+        report.secrets.count = SortedSet::from_iter(names).len();
         for (node, at_ms) in self.dates {
             let backup = SecretBackup {
                 node: secrets.names(vec![node]).await?.pop().unwrap_or_default(),
@@ -224,10 +223,10 @@ impl Secrets {
     pub async fn restore(&self, seed: &[u8; 32], promoted: NodeId) -> Result<Restored, ApiError> {
         let (me, _numbering) = (self.0.node.me, self.0.numbering.lock().await);
         let before =
-            BTreeSet::from_iter(self.0.catalog.entries(|_| true).into_iter().map(|it| it.id));
+            SortedSet::from_iter(self.0.catalog.entries(|_| true).into_iter().map(|it| it.id));
         let (nodes, survey) = (self.nodes().await?, self.survey(None));
         let ((mut found, _), survey) = tokio::join!(self.ask_each(nodes, &call::Backups), survey);
-        found.sort_by_key(|(node, _): &(NodeId, Inventory)| *node != me);
+        found.order_by_key(|(node, _): &(NodeId, Inventory)| *node != me);
         let replaced = found
             .iter()
             .flat_map(|(_, it)| it.keys.iter().take(MAX_KEYS));
@@ -236,12 +235,12 @@ impl Secrets {
         let mut recovery = Recovery {
             secrets: self,
             keys: Keys::new(SealingKey::for_recovery(seed)?, replaced.collect()),
-            known: BTreeMap::new(),
-            listed: BTreeSet::new(),
+            known: SortedMap::new(),
+            listed: SortedSet::new(),
             settled: removed.map(|entry| alias(&entry.id)).collect(),
-            dates: BTreeMap::new(),
-            refusals: BTreeMap::new(),
-            restored: BTreeSet::new(),
+            dates: SortedMap::new(),
+            refusals: SortedMap::new(),
+            restored: SortedSet::new(),
         };
         for (source, inventory) in &found {
             for signed in inventory.manifests.iter().take(MAX_ENTRIES) {
@@ -300,7 +299,7 @@ impl Secrets {
         &self,
         key: &Ed25519,
         to: NodeId,
-        before: BTreeSet<SecretId>,
+        before: SortedSet<SecretId>,
     ) -> Result<(), ApiError> {
         let entries = self.0.catalog.entries(|id| !before.contains(id));
         let ids = Vec::from_iter(entries.into_iter().map(|it| it.id));
@@ -390,7 +389,7 @@ impl Secrets {
 }
 
 /// The versions that the jobs name which this node hosts or owns.
-fn used(engine: &Engine) -> BTreeSet<(JobId, SecretId)> {
+fn used(engine: &Engine) -> SortedSet<(JobId, SecretId)> {
     let hosted = engine.hosted().filter_map(|it| Some((it.job, it.spec?)));
     let jobs = hosted.chain(engine.jobs().map(|job| (job.id, &*job.spec)));
     let used = jobs.flat_map(|(job, spec)| {

@@ -1,10 +1,10 @@
 //! All admins are lost, and the recovery key promotes a worker.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_peer::secrets::Entry;
 use starling_schedules::Cluster;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_types::sign::{Ed25519, Signer};
 use starling_types::trust::{Action, NodeRole};
 
@@ -48,7 +48,7 @@ fn promote(cluster: &mut Cluster<Secrets>, (at, node): (NodeId, NodeId), key: u8
 }
 
 /// The values that a node holds.
-fn values(cluster: &Cluster<Secrets>, node: NodeId) -> BTreeMap<SecretId, u8> {
+fn values(cluster: &Cluster<Secrets>, node: NodeId) -> SortedMap<SecretId, u8> {
     let catalog = &cluster
         .daemons()
         .find(|it| it.0 == node)
@@ -63,7 +63,7 @@ fn values(cluster: &Cluster<Secrets>, node: NodeId) -> BTreeMap<SecretId, u8> {
 
 fn await_backups(cluster: &mut Cluster<Secrets>) {
     cluster.within(90, |cluster| {
-        let live = BTreeSet::from_iter(stored(cluster).keys().map(alias));
+        let live = SortedSet::from_iter(stored(cluster).keys().map(alias));
         let mut nodes = cluster.daemons().filter(|(_, it)| !it.is_admin());
         let wrong = nodes.find(|(_, it)| it.backed_up() != live);
         wrong.map(|(node, _)| format!("the backups on {node:?} differ"))
@@ -96,7 +96,7 @@ fn schedule(seed: u64) {
     let names = ["early", "brief", "lasting"];
     let before = names.map(|name| latest(&mut cluster, first, name));
     let mut expected =
-        BTreeMap::from_iter(cluster.admins.iter().flat_map(|it| values(&cluster, *it)));
+        SortedMap::from_iter(cluster.admins.iter().flat_map(|it| values(&cluster, *it)));
     // An acknowledged change is in the backups.
     expected.extend(cluster.run(first, |it| set(it, "last", 101)));
     for id in cluster.run(first, |it| remove(it, "gone")) {
@@ -117,7 +117,7 @@ fn schedule(seed: u64) {
     let restored = promote(&mut cluster, (at, node), key);
     assert_eq!(restored.warnings, [""; 0]);
     assert_eq!(values(&cluster, node), expected);
-    assert_eq!(values(&cluster, cluster.workers[1]), BTreeMap::new());
+    assert_eq!(values(&cluster, cluster.workers[1]), SortedMap::new());
     assert_eq!(restored.secrets.count, before.iter().flatten().count() + 1);
     assert_eq!(names.map(|name| latest(&mut cluster, node, name)), before);
     await_backups(&mut cluster);

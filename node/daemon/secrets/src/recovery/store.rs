@@ -1,7 +1,6 @@
 //! The backups on a backup node's disk. A value is deleted only when a manifest lists it as removed. Methods that change or
 //! read a file block.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -11,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use starling_engine::trust::Roster;
 use starling_local::identity::write_secret;
 use starling_peer::secrets::Recipient;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_types::codec;
 use starling_types::ids::{Digest, NodeId};
 
@@ -31,16 +31,16 @@ pub(super) const MAX_KEYS: usize = 16;
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Inventory {
     pub(super) manifests: Vec<Signed>,
-    pub(super) values: BTreeSet<Digest>,
+    pub(super) values: SortedSet<Digest>,
     /// Earlier recovery keys, each sealed to its successor.
     pub(super) keys: Vec<Sealed>,
 }
 
 #[derive(Default)]
 struct Index {
-    manifests: BTreeMap<NodeId, (Signed, Manifest)>,
+    manifests: SortedMap<NodeId, (Signed, Manifest)>,
     /// The signer and the recipient of each value.
-    values: BTreeMap<Digest, (NodeId, Recipient)>,
+    values: SortedMap<Digest, (NodeId, Recipient)>,
     keys: Vec<Sealed>,
 }
 
@@ -141,7 +141,7 @@ impl Store {
     }
 
     /// The values that are sealed to a key.
-    pub(super) fn sealed_to(&self, key: Recipient) -> BTreeSet<Digest> {
+    pub(super) fn sealed_to(&self, key: Recipient) -> SortedSet<Digest> {
         let index = self.index.lock();
         let values = index.values.iter().filter(|(_, (_, to))| *to == key);
         values.map(|(alias, _)| *alias).collect()

@@ -1,12 +1,12 @@
 //! The only admin is lost while a service or a schedule uses a secret.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_api::{ApiError, RemoveSecret, codes};
 use starling_engine::{ClaimProof, Command, Target};
 use starling_peer::secrets::SecretId;
 use starling_schedules::Cluster;
+use starling_sorted::{Order as _, SortedSet};
 use starling_spec::schedule::{Overlap, Schedule};
 use starling_spec::{JobSpec, Restart};
 use starling_types::NodeId;
@@ -34,7 +34,7 @@ fn home(seed: u64) -> (Cluster<Secrets>, SecretId, JobSpec) {
 }
 
 /// The running workers that have a copy.
-fn copies(cluster: &Cluster<Secrets>, job: JobId, id: &SecretId) -> BTreeSet<NodeId> {
+fn copies(cluster: &Cluster<Secrets>, job: JobId, id: &SecretId) -> SortedSet<NodeId> {
     let stored = cluster
         .daemons()
         .filter(|(_, it)| it.0.copies.read(job, id).is_some());
@@ -148,7 +148,7 @@ fn an_old_proof_is_refused_without_the_grant_and_after_the_job_has_ended() {
     await_standbys(&mut cluster, job, &id, 2);
     let mut standbys = Vec::from_iter(copies(&cluster, job, &id));
     // A running task keeps its copy.
-    standbys.sort_by_key(|it| cluster.world.engine(*it).unwrap().held().count());
+    standbys.order_by_key(|it| cluster.world.engine(*it).unwrap().held().count());
     let (host, standby) = (standbys[0], standbys[1]);
     let proof = cluster
         .world

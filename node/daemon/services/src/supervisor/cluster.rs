@@ -1,6 +1,5 @@
 //! Describes the members of the cluster to the proxy.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_engine::Engine;
@@ -8,6 +7,7 @@ use starling_engine::trust::Mode;
 use starling_gossip::MemberState;
 use starling_net::{Net, Route, tcp_socket};
 use starling_proxy::protocol::{Cluster, Member};
+use starling_sorted::SortedMap;
 use starling_wire::NodeId;
 use tokio::time::{sleep, timeout};
 
@@ -20,7 +20,7 @@ const READ_TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum number of addresses of a member that are dialed.
 const MAX_ADDRESSES: usize = 8;
 
-fn members(engine: &Engine) -> BTreeMap<NodeId, Member> {
+fn members(engine: &Engine) -> SortedMap<NodeId, Member> {
     let members = engine.gossip().members().map(|it| {
         let addresses = it.fixed.iter().flat_map(|fixed| &fixed.addrs);
         let member = Member {
@@ -38,7 +38,7 @@ fn members(engine: &Engine) -> BTreeMap<NodeId, Member> {
 pub(super) async fn describe(directory: &Directory, net: &Net) {
     let (engine, faults) = (directory.engine(), directory.faults());
     let (mut changes, mut rosters) = (engine.member_changes(), engine.roster());
-    let (mut fault_changes, mut known) = (faults.map(|it| it.changes()), BTreeMap::new());
+    let (mut fault_changes, mut known) = (faults.map(|it| it.changes()), SortedMap::new());
     loop {
         match timeout(READ_TIMEOUT, engine.read(members)).await {
             Ok(Ok(members)) => known = members,

@@ -1,6 +1,5 @@
 //! Starts a proxy, or connects to those of an earlier daemon. Each listens at a socket of its own in the data directory.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -15,6 +14,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use starling_proxy::channel::{self, Reader, Writer};
 use starling_proxy::protocol::{Hello, Label, Notice};
+use starling_sorted::SortedMap;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
@@ -43,7 +43,7 @@ pub(super) struct Attached {
     pub(super) hello: Hello,
     pub(super) socket: PathBuf,
     /// The numbers of the descriptors that it holds.
-    pub(super) held: BTreeMap<Label, u64>,
+    pub(super) held: SortedMap<Label, u64>,
 }
 
 /// A name of `socket` that fits in a socket address, for as long as the returned directory is open.

@@ -1,7 +1,6 @@
 //! The daemon's side of the connection to one proxy. It sends the differences between what the proxy has and what it should
 //! have, so a slow proxy causes no backlog.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -11,6 +10,7 @@ use std::time::Duration;
 use starling_proxy::channel::{Reader, Writer};
 use starling_proxy::protocol::{Answer, Label, Notice, Order, Question, Role};
 use starling_proxy::{View, relay};
+use starling_sorted::SortedMap;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -45,7 +45,7 @@ pub(super) struct Session {
 struct Sent {
     published: Published,
     view: Arc<View>,
-    descriptors: BTreeMap<Label, (u64, Option<Role>)>,
+    descriptors: SortedMap<Label, (u64, Option<Role>)>,
 }
 
 impl Session {
@@ -92,7 +92,7 @@ impl Session {
     async fn write(
         &self,
         writer: &mut Writer,
-        held: BTreeMap<Label, u64>,
+        held: SortedMap<Label, u64>,
         mut answered: mpsc::Receiver<Answered>,
     ) -> io::Result<()> {
         let shared = &*self.supervisor().0;
@@ -219,7 +219,7 @@ impl Session {
             missed.store(0, Ordering::Relaxed);
             match notice {
                 // The proxy's own limits bound the number of its questions.
-                Notice::Ask(number, question) => drop(tokio::spawn(answer(
+                Notice::Ask(number, question) => drop(starling_spawn::spawn(answer(
                     self.directory.clone(),
                     number,
                     question,

@@ -34,9 +34,9 @@ impl Shared {
             .is_ok()
         {
             let store = self.contents.store().clone();
-            tokio::spawn(async move {
+            starling_spawn::spawn(async move {
                 tokio::time::sleep(KEEP_TIME).await;
-                tokio::task::spawn_blocking(move || store.remove_task_dir(&kept));
+                starling_spawn::spawn_blocking(move || store.remove_task_dir(&kept));
             });
         }
     }

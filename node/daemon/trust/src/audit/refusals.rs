@@ -1,10 +1,10 @@
 //! Merges the refusals of each client, so that one client cannot fill the log.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use starling_api::authority::client_address;
 use starling_api::{AuditRecord, codes};
+use starling_sorted::{SortedMap, SortedSet};
 
 /// Time for which refusals are merged, in milliseconds.
 const PERIOD_MS: u64 = 60_000;
@@ -43,16 +43,16 @@ fn kind(record: &AuditRecord) -> Kind {
 
 #[derive(Default)]
 struct Client {
-    recorded: BTreeSet<Kind>,
+    recorded: SortedSet<Kind>,
     /// The latest of the refusals that are not recorded yet, with their count.
-    merged: BTreeMap<Kind, AuditRecord>,
+    merged: SortedMap<Kind, AuditRecord>,
 }
 
 /// The refusals of the current period.
 #[derive(Default)]
 pub(super) struct Refusals {
     start_ms: u64,
-    clients: BTreeMap<(String, Option<IpAddr>), Client>,
+    clients: SortedMap<(String, Option<IpAddr>), Client>,
 }
 
 impl Refusals {
@@ -61,7 +61,7 @@ impl Refusals {
         let mut due = Vec::new();
         if record.at_ms.abs_diff(self.start_ms) >= PERIOD_MS {
             due = self.take_counts();
-            (self.start_ms, self.clients) = (record.at_ms, BTreeMap::new());
+            (self.start_ms, self.clients) = (record.at_ms, SortedMap::new());
         }
         if !is_refusal(&record) {
             due.push(record);

@@ -9,6 +9,7 @@ use starling_gossip::MemberState;
 use starling_gossip::trust::TrustError;
 use starling_local::handle::Handle;
 use starling_peer::{PeerRequest, ask};
+use starling_sorted::Order as _;
 use starling_wire::trust::InviteProof;
 use starling_wire::{Ed25519, NodeId};
 use tokio::time::timeout;
@@ -149,7 +150,7 @@ async fn forward(daemon: &Daemon, request: &Join) -> Result<(), Denial> {
 fn live_admins(engine: &Engine) -> Vec<(NodeId, Vec<String>)> {
     let mut admins: Vec<_> = engine.gossip().members().collect();
     admins.retain(|it| it.state == MemberState::Alive && engine.roster().is_admin(&it.node));
-    admins.sort_by_key(|admin| !admin.linked);
+    admins.order_by_key(|admin| !admin.linked);
     let admins = admins.into_iter().take(MAX_ADMINS);
     admins
         .map(|it| {

@@ -64,7 +64,7 @@ impl Membership {
         let log = handle.read(|engine| engine.trust_log().clone()).await;
         let log = Arc::new(log.map_err(|error| report(&error))?);
         *self.0.log.lock() = log.clone();
-        let written = tokio::task::spawn_blocking(move || write_copy(&dir, &log)).await;
+        let written = starling_spawn::spawn_blocking(move || write_copy(&dir, &log)).await;
         written
             .map_err(|error| report(&error))?
             .map_err(|error| report(&error))

@@ -213,7 +213,7 @@ impl Handshake<'_> {
             return None;
         }
         let verifier = Ed25519::from_seed(&self.membership.0.key);
-        let merge = tokio::task::spawn_blocking(move || {
+        let merge = starling_spawn::spawn_blocking(move || {
             let mut log = Arc::unwrap_or_clone(log);
             let merged = log.merge(&entries, &verifier);
             (merged.added > 0 && merged.error.is_none()).then(|| Arc::new(log))

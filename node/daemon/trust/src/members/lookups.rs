@@ -1,10 +1,9 @@
 //! Checks the job lists of worker nodes against those of admins, so that a worker cannot attract the commands that are
 //! meant for another job.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use starling_api::JobSummary;
 use starling_engine::trust::Roster;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::NodeId;
 
 /// Corrects the job lists of workers. `local` is this node's own list, which counts like that of an admin.
@@ -23,10 +22,10 @@ pub fn check_job_lists(
         return;
     }
     let trusted = admins.iter().flat_map(|(_, jobs)| jobs).chain(local);
-    let by_id: BTreeMap<&str, &JobSummary> = trusted.clone().map(|it| (&*it.id, it)).collect();
-    let acting: BTreeSet<_> = trusted.clone().map(|it| (&*it.id, &*it.owner.id)).collect();
+    let by_id: SortedMap<&str, &JobSummary> = trusted.clone().map(|it| (&*it.id, it)).collect();
+    let acting: SortedSet<_> = trusted.clone().map(|it| (&*it.id, &*it.owner.id)).collect();
     let unfinished = trusted.filter(|job| !job.state.is_over());
-    let names: BTreeSet<_> = unfinished.map(|it| (&*it.project, &*it.name)).collect();
+    let names: SortedSet<_> = unfinished.map(|it| (&*it.project, &*it.name)).collect();
     for (worker, jobs) in workers {
         let worker = worker.to_string();
         jobs.retain_mut(|job| {

@@ -69,9 +69,9 @@ fn a_change_keeps_the_rights_that_it_does_not_name() {
         date: Time::default(),
         roster: log().roster().clone(),
         log_date: Time::default(),
-        known: std::collections::BTreeMap::new(),
-        removed: std::collections::BTreeSet::new(),
-        contested: std::collections::BTreeSet::new(),
+        known: starling_sorted::SortedMap::new(),
+        removed: starling_sorted::SortedSet::new(),
+        contested: starling_sorted::SortedSet::new(),
     };
     let node = INGRESS_WORKER.to_string();
     assert!(state.has_done(&state.grant(&node, None, None).unwrap()));

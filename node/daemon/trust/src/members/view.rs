@@ -1,6 +1,5 @@
 //! API views of the membership.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use starling_api::{
@@ -9,6 +8,7 @@ use starling_api::{
 };
 use starling_engine::Engine;
 use starling_engine::trust::{CredentialState, Mode, Roster, TrustError};
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_views::views::node_ref;
 use starling_wire::trust::{Action, GrantedLabels, KeyId, NodeRole};
 use starling_wire::{NodeId, Time};
@@ -33,18 +33,18 @@ pub(super) struct Snapshot {
     pub(super) roster: Arc<Roster>,
     /// A time that the log shows to have passed.
     pub(super) log_date: Time,
-    pub(super) known: BTreeMap<NodeId, NodeStatus>,
+    pub(super) known: SortedMap<NodeId, NodeStatus>,
     /// The members that `nodes rm` has removed.
-    pub(super) removed: BTreeSet<NodeId>,
+    pub(super) removed: SortedSet<NodeId>,
     /// The members of which other nodes may keep a void restriction.
-    pub(super) contested: BTreeSet<NodeId>,
+    pub(super) contested: SortedSet<NodeId>,
 }
 
 /// The nodes that are gone, and the live ones. After a restart a dead node is no longer in the view, but partitions,
 /// volumes and jobs still refer to it.
 pub fn known_nodes(engine: &Engine) -> (Vec<NodeRef>, Vec<NodeRef>) {
     let gossip = engine.gossip();
-    let mut gone: BTreeSet<NodeId> = gossip
+    let mut gone: SortedSet<NodeId> = gossip
         .members()
         .chain(engine.missing_members())
         .map(|member| member.node)
@@ -138,7 +138,7 @@ impl Snapshot {
     }
 
     /// The nodes in the log, and the others that have access through the shared secret.
-    pub(super) fn nodes(&self) -> BTreeSet<NodeId> {
+    pub(super) fn nodes(&self) -> SortedSet<NodeId> {
         let roster = &self.roster;
         let others = self.known.keys().filter(|node| roster.is_member(node));
         let listed = roster.members().keys().chain(roster.suspended().keys());
@@ -212,9 +212,9 @@ impl Snapshot {
             warnings: Vec::new(),
             unisolated: Vec::new(),
         };
-        view.members.sort_by(|a, b| a.node.name.cmp(&b.node.name));
+        view.members.order_by(|a, b| a.node.name.cmp(&b.node.name));
         let mut invites: Vec<_> = self.roster.invites().iter().collect();
-        invites.sort_by_key(|(_, known)| known.created);
+        invites.order_by_key(|(_, known)| known.created);
         let tokens = invites.into_iter().filter_map(|(key, _)| self.token(key));
         view.tokens = tokens.collect();
         view.has_recovery_key = self.roster.recovery_key().is_some();

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use starling_engine::Engine;
 use starling_engine::trust::{CLOCK_TOLERANCE, Conflict, Mode};
+use starling_sorted::SortedSet;
 use starling_wire::NodeId;
 use starling_wire::trust::{Action, KeyId, UserRole};
 
@@ -142,7 +143,7 @@ impl Snapshot {
             UserRole::Deployer { projects, .. } => Some(projects),
             _ => None,
         });
-        let projects: BTreeSet<&String> = projects.flatten().collect();
+        let projects: SortedSet<&String> = projects.flatten().collect();
         let open = projects.into_iter();
         let open = open.filter(|it| !it.is_empty() && self.roster.project_user(it).is_none());
         open.cloned().collect()

@@ -1,6 +1,5 @@
 //! The addresses at which admin nodes serve the API. They are not in the gossip records, so each node is asked.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,6 +13,7 @@ use starling_gossip::MemberState;
 use starling_local::handle::Handle;
 use starling_net::{HostPort, Net};
 use starling_peer::call;
+use starling_sorted::SortedMap;
 use starling_wire::NodeId;
 
 /// Age at which a request makes the node ask the others again.
@@ -113,7 +113,7 @@ pub(super) struct Directory {
 
 #[derive(Default)]
 struct Cache {
-    addresses: BTreeMap<NodeId, Vec<String>>,
+    addresses: SortedMap<NodeId, Vec<String>>,
     asked: Option<Instant>,
 }
 
@@ -138,7 +138,7 @@ impl Directory {
         if known.asked.is_none_or(|at| at.elapsed() > MAX_AGE) {
             known.asked = Some(Instant::now());
             let directory = Arc::clone(self);
-            tokio::spawn(async move { directory.refresh().await });
+            starling_spawn::spawn(async move { directory.refresh().await });
         }
         let is_admin = |node: &NodeId| roster.member(node).is_some() && roster.is_admin(node);
         let mut nodes: Vec<_> = wanted

@@ -43,7 +43,7 @@ impl VolumeTransfers {
     /// Streams volumes as they are at one instant. After an error with the code `busy`, retry with `copies_all`.
     pub fn stream(&self, volumes: Vec<String>, copies_all: bool) -> ItemStream<Piece> {
         let (service, (to, pieces)) = (self.clone(), mpsc::channel(4));
-        tokio::spawn(async move {
+        starling_spawn::spawn(async move {
             let keep_alive = async {
                 while to.send(Ok(Piece::Alive)).await.is_ok() {
                     sleep(KEEPALIVE_INTERVAL).await;
@@ -140,7 +140,7 @@ impl VolumeTransfers {
             },
         );
         // The reservation of the volume must end also if the caller is dropped.
-        let filled = tokio::spawn(async move {
+        let filled = starling_spawn::spawn(async move {
             let (reporter, _progress) = Reporter::new();
             service
                 .import_volume(plan, Counted::new(PieceReader::new(pieces)), &reporter)

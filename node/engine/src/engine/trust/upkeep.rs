@@ -1,8 +1,8 @@
 //! The changes to the log that need no command: upholding kept restrictions, recording names, and noting expiries.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::trust::Action;
 use starling_wire::{NodeId, Time};
 
@@ -27,7 +27,7 @@ pub(super) struct Upkeep {
     saved: Memory,
     uphold_at: Option<Time>,
     /// The awaited nodes that are connected, and when they will have delivered their entries.
-    deliveries: BTreeMap<NodeId, Time>,
+    deliveries: SortedMap<NodeId, Time>,
     next_names: Time,
 }
 
@@ -154,7 +154,7 @@ impl Engine {
             let is_free = || roster.members().values().all(|it| it.name != name);
             (!name.is_empty() && (roster.is_admin(node) || is_free())).then_some((*node, name))
         });
-        let names: BTreeMap<_, _> = names.take(MAX_NAMES).collect();
+        let names: SortedMap<_, _> = names.take(MAX_NAMES).collect();
         if !names.is_empty()
             && let Err(error) =
                 (self.trust.log).append(self.gossip.signer(), date, Action::Names(names))

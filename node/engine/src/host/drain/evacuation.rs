@@ -3,10 +3,10 @@
 //! Owners move the replicas of services on this node's request (`owner/workloads/moves.rs`). The node itself evicts
 //! tasks that no replacement can precede, and all that remain at the deadline.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_placement::select::is_free;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
 use starling_wire::{Epoch, JobSpec, NodeId, Outcome, TaskId, Time};
 
@@ -24,9 +24,9 @@ pub(super) struct Evacuation {
     /// When the next step is due.
     next: Option<Time>,
     /// Placements that are out of service, and when each is stopped.
-    withdrawn: BTreeMap<(TaskId, Epoch), Time>,
+    withdrawn: SortedMap<(TaskId, Epoch), Time>,
     /// Owners whose latest request was not empty.
-    asked: BTreeSet<NodeId>,
+    asked: SortedSet<NodeId>,
 }
 
 impl Evacuation {
@@ -56,7 +56,7 @@ impl Evacuation {
     }
 
     /// Records which owners get a request. Adds an empty one for each owner whose previous request is to be cancelled.
-    fn note_requests(&mut self, moves: &mut BTreeMap<NodeId, Vec<(TaskId, Epoch)>>) {
+    fn note_requests(&mut self, moves: &mut SortedMap<NodeId, Vec<(TaskId, Epoch)>>) {
         let asked = moves.keys().copied().collect();
         for owner in std::mem::replace(&mut self.asked, asked) {
             moves.entry(owner).or_default();
@@ -80,7 +80,7 @@ impl Host {
         if self.drain.eviction_time().is_some() {
             self.drain.evacuation.schedule(Some(ctx.now));
         } else {
-            self.request_moves(BTreeMap::new(), ctx);
+            self.request_moves(SortedMap::new(), ctx);
             self.drain.evacuation = Evacuation::default();
         }
     }
@@ -91,7 +91,7 @@ impl Host {
         let Some(deadline) = self.drain.eviction_time().filter(|_| !self.drain.left) else {
             return;
         };
-        let mut moves: BTreeMap<NodeId, Vec<(TaskId, Epoch)>> = BTreeMap::new();
+        let mut moves: SortedMap<NodeId, Vec<(TaskId, Epoch)>> = SortedMap::new();
         let (mut evicted, mut kept) = (Vec::new(), Vec::new());
         for (task, held) in &self.held {
             let is_ending = held.is_finished() || *held.stage() == Stage::Stopping;
@@ -212,7 +212,7 @@ impl Host {
     /// Sends each owner its list. An owner with nothing left to move gets one empty list.
     fn request_moves(
         &mut self,
-        mut moves: BTreeMap<NodeId, Vec<(TaskId, Epoch)>>,
+        mut moves: SortedMap<NodeId, Vec<(TaskId, Epoch)>>,
         ctx: &mut Ctx<'_>,
     ) {
         self.drain.evacuation.note_requests(&mut moves);
@@ -233,9 +233,9 @@ mod tests {
     #[test]
     fn a_request_is_cancelled_by_one_empty_request() {
         let mut evacuation = Evacuation::default();
-        evacuation.note_requests(&mut BTreeMap::from([(A, vec![(task(1, 0), 1)])]));
+        evacuation.note_requests(&mut SortedMap::from([(A, vec![(task(1, 0), 1)])]));
         let counts = [0, 1].map(|_| {
-            let mut moves = BTreeMap::new();
+            let mut moves = SortedMap::new();
             evacuation.note_requests(&mut moves);
             moves.len()
         });

@@ -2,8 +2,7 @@
 //! to this node (Gray & Cheriton 1989). The host counts a lease from the time of its request, so it expires shortly
 //! before the owners may grant it to another host. The executor then kills the task, even if the daemon is down.
 
-use std::collections::BTreeMap;
-
+use starling_sorted::SortedMap;
 use starling_wire::job::Partition;
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
 use starling_wire::{Epoch, JobId, NodeId, Outcome, TaskId, Time, codec};
@@ -38,7 +37,7 @@ impl Host {
             return;
         };
         self.end_long_waits(ctx);
-        let mut asks: BTreeMap<NodeId, Vec<(TaskId, Epoch)>> = BTreeMap::new();
+        let mut asks: SortedMap<NodeId, Vec<(TaskId, Epoch)>> = SortedMap::new();
         for (task, lease) in &mut self.leases.held {
             let (Some(held), Some(entry)) = (self.held.get(task), self.jobs.get(&task.job)) else {
                 violated!("{task} has a lease but no allocation");
@@ -166,7 +165,7 @@ impl Host {
 
     /// Returns the leases of finished placements to their owners.
     fn send_released(&mut self, ctx: &mut Ctx<'_>) {
-        let mut by_owner: BTreeMap<NodeId, Vec<(TaskId, Epoch)>> = BTreeMap::new();
+        let mut by_owner: SortedMap<NodeId, Vec<(TaskId, Epoch)>> = SortedMap::new();
         for (task, epoch) in self.leases.take_released() {
             let owners = self.jobs.get(&task.job).map(|entry| &entry.owners);
             for owner in owners.into_iter().flatten() {

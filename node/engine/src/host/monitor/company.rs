@@ -1,9 +1,10 @@
 //! The classes of the tasks that shared the host during a span.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use starling_placement::ClassId;
+use starling_sorted::SortedMap;
 use starling_wire::Time;
 
 /// Number of starts and exits that are remembered. The neighbours of a span with more are unknown.
@@ -21,7 +22,7 @@ pub(crate) type Neighbours = Vec<(ClassId, f64)>;
 /// The running tasks by class, and their recent starts and exits.
 #[derive(Debug, Default)]
 pub(super) struct Company {
-    running: BTreeMap<ClassId, u32>,
+    running: SortedMap<ClassId, u32>,
     /// Time, class and whether a task started, oldest first.
     changes: VecDeque<(Time, ClassId, bool)>,
     /// Time of the last change that was dropped from `changes`.
@@ -65,7 +66,7 @@ impl Company {
         if self.dropped.is_some_and(|at| at > from) || now <= from {
             return None;
         }
-        let mut tasks: BTreeMap<ClassId, f64> = self
+        let mut tasks: SortedMap<ClassId, f64> = self
             .running
             .iter()
             .map(|(class, count)| (*class, f64::from(*count)))

@@ -1,11 +1,11 @@
 //! Noisy neighbours: finding the classes that stall a service, and making their tasks yield the CPU to it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_placement::learn::stalls::{ACTIVE, Stalls};
 use starling_placement::sizing::cores;
 use starling_placement::{ClassId, Learned, Priority};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobSpec, TaskId, Time};
 
 use super::pressure::{Measured, Measurement};
@@ -24,17 +24,17 @@ const RESPITE: Duration = Duration::from_secs(60);
 const MAX_NAMES: usize = 256;
 
 /// The cores that each task used in the last period, and the part of the period that it lost.
-type Activity = BTreeMap<TaskId, (f64, f64)>;
+type Activity = SortedMap<TaskId, (f64, f64)>;
 
 /// The host's state about noisy neighbours.
 #[derive(Debug, Default)]
 pub(in crate::host) struct Noise {
-    stalls: BTreeMap<TaskId, Stalls>,
+    stalls: SortedMap<TaskId, Stalls>,
     /// The classes that were active. One may prove noisy after its tasks have exited.
-    names: BTreeMap<ClassId, String>,
+    names: SortedMap<ClassId, String>,
     /// The classes on this host that have a noisy neighbour anywhere.
-    pub(in crate::host) victims: BTreeSet<ClassId>,
-    noisy: BTreeMap<TaskId, NoisyTask>,
+    pub(in crate::host) victims: SortedSet<ClassId>,
+    noisy: SortedMap<TaskId, NoisyTask>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -111,7 +111,7 @@ impl Host {
         if noise.names.len() > MAX_NAMES {
             noise.names.clear();
         }
-        let mut active: BTreeMap<ClassId, f64> = BTreeMap::new();
+        let mut active: SortedMap<ClassId, f64> = SortedMap::new();
         for (_, held, (used, _)) in tasks() {
             let sum = active.entry(held.demand().class).or_default();
             *sum += used;

@@ -3,9 +3,9 @@
 //! Such a task is measured when it exits, so the slowest placements would be learned last. Until then, its elapsed time
 //! is a lower bound of its run time. A task that has exceeded its prediction is recorded with an imputed run time.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_sorted::SortedSet;
 use starling_wire::{Epoch, TaskId, Time};
 
 use super::pressure::Measured;
@@ -22,7 +22,7 @@ const LAST_CHECK: Duration = Duration::from_secs(24 * 3600);
 
 /// The next check of each running task.
 #[derive(Debug, Default)]
-pub(super) struct Checks(BTreeSet<(Time, TaskId, Epoch)>);
+pub(super) struct Checks(SortedSet<(Time, TaskId, Epoch)>);
 
 impl Checks {
     pub(super) fn next_deadline(&self) -> Option<Time> {

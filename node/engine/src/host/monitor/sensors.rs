@@ -1,8 +1,7 @@
 //! Sensor readings of the machine, and the CPU use that follows from them.
 
-use std::collections::BTreeMap;
-
 use starling_placement::{ClassId, Learned};
+use starling_sorted::SortedMap;
 use starling_wire::Time;
 
 use super::Monitor;
@@ -53,7 +52,7 @@ impl Monitor {
     /// Estimates the I/O load of the running tasks, if it is known for all their classes.
     pub(in crate::host) fn estimate_io(
         &mut self,
-        classes: &BTreeMap<ClassId, u32>,
+        classes: &SortedMap<ClassId, u32>,
         learned: &Learned,
     ) {
         let mut sum = 0.0;

@@ -3,12 +3,12 @@
 //! if it has no limit itself and another node can run it. Otherwise the slowed task is moved, if another node can run
 //! that one.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_placement::learn::{Colocation, Profile};
 use starling_placement::select::Purpose;
 use starling_placement::{ClassId, Classes as _, Excess, Fit, Learned, RESOURCES};
+use starling_sorted::{Order as _, SortedMap};
 use starling_wire::jobs::Slowed;
 use starling_wire::{JobId, JobSpec, Outcome, TaskId, Time};
 
@@ -41,9 +41,9 @@ const ONE_SIDED: f64 = 0.84;
 #[derive(Debug, Default)]
 pub(super) struct SlowdownLimits {
     /// Number of unfinished tasks by class and limit.
-    held: BTreeMap<(ClassId, u32), u32>,
+    held: SortedMap<(ClassId, u32), u32>,
     /// Since when each task has exceeded its limit.
-    broken: BTreeMap<TaskId, Time>,
+    broken: SortedMap<TaskId, Time>,
     /// No task is moved before this time.
     cooldown: Time,
 }
@@ -227,7 +227,7 @@ impl Host {
         let worth = MIN_RELIEF * (slowdown - most);
         let here = self.colocation(learned, ctx);
         let expected = |here: &Colocation<'_>| libm::exp(here.resident(class).mean);
-        let mut found: BTreeMap<JobId, (f64, &'static str, TaskId)> = BTreeMap::new();
+        let mut found: SortedMap<JobId, (f64, &'static str, TaskId)> = SortedMap::new();
         for (task, other) in &self.held {
             let idle = other.demand().max_slowdown > 0 || *other.stage() != Stage::Running;
             if idle || other.since + WARMUP_PERIOD > ctx.now {
@@ -247,7 +247,7 @@ impl Host {
             }
         }
         let mut found: Vec<_> = found.into_values().collect();
-        found.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.2.cmp(&b.2)));
+        found.order_by(|a, b| b.0.total_cmp(&a.0).then(a.2.cmp(&b.2)));
         let mut worst = found.into_iter().take(MAX_CANDIDATES);
         let name = &ctx.gossip.my_fixed().name;
         if let Some((_, resource, task)) = worst.find(|(.., task)| self.can_move(task.job, ctx)) {

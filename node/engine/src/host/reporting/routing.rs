@@ -1,8 +1,8 @@
 //! Selection of the owner that a host reports to: the acting owner, or the next in order if that one is gone.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::declared::Orphan;
 use starling_wire::replicas::{Acting, MAX_OWNERS, MAX_REPLICAS_PER_MESSAGE};
 use starling_wire::{JobId, NodeId, Outcome, TaskId};
@@ -216,7 +216,7 @@ impl Host {
                 .find(|it| ctx.is_alive(it))
                 .copied()
         };
-        let mut successors: BTreeMap<JobId, NodeId> = BTreeMap::new();
+        let mut successors: SortedMap<JobId, NodeId> = SortedMap::new();
         for (task, held) in &self.held {
             if held.owner() == node
                 && !successors.contains_key(&task.job)

@@ -1,10 +1,10 @@
 //! The shares that projects have reported to this host.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_placement::fairness::Bidder;
 use starling_placement::{Priority, Share, Terms};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobSpec, NodeId, Time};
 
 use crate::context::Ctx;
@@ -29,12 +29,12 @@ struct Bid {
 
 #[derive(Debug, Default)]
 pub(super) struct Bids {
-    all: BTreeMap<(Priority, String), Bid>,
+    all: SortedMap<(Priority, String), Bid>,
     /// Number of claims and holds that the host has accepted. It wraps around.
     accepted: u32,
     /// The projects that have declined an offer since the last one was accepted.
-    passed: BTreeSet<(Priority, String)>,
-    notified: BTreeMap<NodeId, Time>,
+    passed: SortedSet<(Priority, String)>,
+    notified: SortedMap<NodeId, Time>,
     unit: MeanNode,
 }
 

@@ -1,8 +1,7 @@
 //! Granting holds, and reporting their state to their owners.
 
-use std::collections::BTreeMap;
-
 use starling_placement::{Capacity, Priority};
+use starling_sorted::SortedMap;
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::sharing::{HoldMode, HoldRequest, HoldState, SharingMessage};
 use starling_wire::{JobId, NodeId, Restart, TaskId, Time};
@@ -215,7 +214,7 @@ impl Host {
             return;
         }
         self.promote_borrowers(ctx);
-        let mut changes: BTreeMap<NodeId, Vec<(JobId, u64, u64, HoldState)>> = BTreeMap::new();
+        let mut changes: SortedMap<NodeId, Vec<(JobId, u64, u64, HoldState)>> = SortedMap::new();
         for at in 0..self.scheduler.holds.all().len() {
             let (ahead, rest) = self.scheduler.holds.all().split_at(at);
             let state = self.hold_state(&rest[0], ahead, ctx);

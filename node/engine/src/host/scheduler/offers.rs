@@ -1,8 +1,7 @@
 //! Capacity that is offered and not yet claimed. Each owner has at most one offer.
 
-use std::collections::BTreeMap;
-
 use starling_placement::{Capacity, Priority, Resources, Terms};
+use starling_sorted::SortedMap;
 use starling_wire::{NodeId, Time};
 
 use crate::demand::Demand;
@@ -66,7 +65,7 @@ impl Offer {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Offers(BTreeMap<NodeId, Offer>);
+pub(super) struct Offers(SortedMap<NodeId, Offer>);
 
 impl Offers {
     pub(super) fn insert(&mut self, owner: NodeId, offer: Offer) {

@@ -1,14 +1,14 @@
 //! Host ports reserved by tasks. Each port belongs to one task.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use starling_sorted::SortedMap;
 use starling_wire::{JobSpec, Port, TaskId};
 
 /// The ports of the unfinished allocations.
 #[derive(Debug, Default)]
 pub(super) struct Ports {
-    held: BTreeMap<TaskId, Vec<Port>>,
+    held: SortedMap<TaskId, Vec<Port>>,
 }
 
 impl Ports {

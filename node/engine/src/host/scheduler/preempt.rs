@@ -2,11 +2,11 @@
 //! capacity is needed again. Victims end as evicted, which uses no attempt.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_placement::preempt::{Cost, cheapest};
 use starling_placement::{Priority, Resources, Share};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::sharing::{HoldMode, Preemptible, SharingMessage};
 use starling_wire::{Epoch, JobId, JobSpec, NodeId, Outcome, TaskId, Time};
@@ -94,7 +94,7 @@ impl Host {
     }
 
     /// One task of each job that a demand must run near. Without them its claim would be refused.
-    pub(super) fn required_neighbours(&self, demand: &Demand<'_>) -> BTreeSet<TaskId> {
+    pub(super) fn required_neighbours(&self, demand: &Demand<'_>) -> SortedSet<TaskId> {
         let oldest = |name: &String| {
             let tasks = self.held.open().filter(|(task, held)| {
                 *held.stage() != Stage::Stopping
@@ -126,7 +126,7 @@ impl Host {
             .map(|(task, held)| (*task, self.cost(task, held, ctx.now)))
             .unzip();
         let (chosen, cost) = cheapest(&costs, |set| {
-            let set: BTreeSet<TaskId> = set.iter().map(|at| candidates[*at]).collect();
+            let set: SortedSet<TaskId> = set.iter().map(|at| candidates[*at]).collect();
             let is_gone = |task: &TaskId, held: &Allocation| {
                 *held.stage() == Stage::Stopping || set.contains(task)
             };
@@ -221,7 +221,7 @@ impl Host {
 
     /// Stops tasks with their grace period, and notifies their owners.
     fn stop_victims(&mut self, victims: &[TaskId], reason: &str, ctx: &mut Ctx<'_>) {
-        let mut by_owner: BTreeMap<NodeId, Vec<(TaskId, Epoch)>> = BTreeMap::new();
+        let mut by_owner: SortedMap<NodeId, Vec<(TaskId, Epoch)>> = SortedMap::new();
         for task in victims {
             if let Some(held) = self.held.get(task) {
                 invariant!(held.is_preemptible(), "{task} must not be preempted");
@@ -262,7 +262,7 @@ impl Host {
             (is_rival && !is_spared && !spec.sharing.gang)
                 .then_some((held.owner(), spec.project.as_str()))
         };
-        let groups: BTreeSet<_> = self
+        let groups: SortedSet<_> = self
             .held
             .open()
             .filter_map(|(task, held)| group_of(task, held))

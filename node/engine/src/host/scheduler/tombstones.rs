@@ -1,7 +1,8 @@
 //! Tombstones reject delayed claims for placements that have been stopped.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
+use starling_sorted::SortedMap;
 use starling_wire::{Epoch, NodeId, TaskId};
 
 use crate::epoch::term_of;
@@ -13,7 +14,7 @@ const MAX_TOMBSTONES: usize = 16_384;
 /// own by stopping a placement of a later term whose owners are gone.
 #[derive(Debug, Default)]
 pub(super) struct Tombstones {
-    epochs: BTreeMap<(NodeId, TaskId, u32), Epoch>,
+    epochs: SortedMap<(NodeId, TaskId, u32), Epoch>,
     order: VecDeque<(NodeId, TaskId, u32)>,
 }
 

@@ -1,7 +1,6 @@
 //! Offers of free capacity to the owners on this host's waitlist: by priority, then by the bids of their projects, then in
 //! turn.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -9,6 +8,7 @@ use starling_gossip::MemberState;
 use starling_placement::fairness::next_bidder;
 use starling_placement::order::Waiter;
 use starling_placement::{Capacity, NodeLoad, Priority, Share, Terms};
+use starling_sorted::SortedSet;
 use starling_wire::jobs::JobMessage;
 use starling_wire::sharing::SharingMessage;
 use starling_wire::{NodeId, Time};
@@ -71,7 +71,7 @@ impl Host {
         for owner in waiting
             .chain(self.held.owners())
             .chain([owner])
-            .collect::<BTreeSet<_>>()
+            .collect::<SortedSet<_>>()
         {
             if self.scheduler.bids.take_notice(owner, ctx.now) {
                 ctx.send(owner, SharingMessage::Contested.into());
@@ -178,7 +178,7 @@ impl Host {
         if entries.iter().all(|(_, tasks)| *tasks == 0) {
             return None;
         }
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         let projects = entries
             .iter()
             .map(|(waiter, _)| &waiter.demand.terms.project);

@@ -1,6 +1,5 @@
 //! The usage of one placement: its CPU time, its memory, its progress and the traffic that it receives.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_placement::Resources;
@@ -9,6 +8,7 @@ use starling_placement::sizing::{
     DeadlineController, Latencies, QUIET, RequestCounts, RightSizer, cores, millis,
     size_by_cpu_time,
 };
+use starling_sorted::SortedMap;
 use starling_wire::sizing::{Forecast, Traffic, UsageReport};
 use starling_wire::{NodeId, Time};
 
@@ -67,9 +67,9 @@ impl Reading {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inflow {
     /// The last report of each node, and its time.
-    sources: BTreeMap<NodeId, (RequestCounts, Time)>,
+    sources: SortedMap<NodeId, (RequestCounts, Time)>,
     /// The sum of counts that each node had before its last restart, and when the restart was noticed.
-    restarts: BTreeMap<NodeId, (u64, Time)>,
+    restarts: SortedMap<NodeId, (u64, Time)>,
     total: RequestCounts,
     /// The requests since the last reading.
     requests: u64,

@@ -3,9 +3,8 @@
 //! Sleepers share it, so it is the size of the largest. Tasks that a service can preempt may use it meanwhile. If one
 //! that wakes finds it taken, the idle ones sleep early.
 
-use std::collections::BTreeMap;
-
 use starling_placement::{ClassId, Priority, Resources};
+use starling_sorted::SortedMap;
 use starling_wire::Time;
 
 use crate::context::Ctx;
@@ -16,7 +15,7 @@ use crate::sizing::RESERVE_INTERVAL;
 const MAX_SLEEPERS: usize = 1_024;
 
 #[derive(Debug, Default)]
-pub(super) struct Sleepers(BTreeMap<ClassId, Sleeper>);
+pub(super) struct Sleepers(SortedMap<ClassId, Sleeper>);
 
 #[derive(Debug)]
 struct Sleeper {

@@ -1,8 +1,8 @@
 //! Carries the counts of an ingress or a service proxy to the hosts of the tasks.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::sizing::{SizingMessage, Traffic};
 use starling_wire::{NodeId, Time};
@@ -18,7 +18,7 @@ impl Host {
     pub(crate) fn forward_traffic(&mut self, traffic: Vec<(NodeId, Traffic)>, ctx: &mut Ctx<'_>) {
         let sent = &mut self.sizer.forwarded;
         sent.retain(|_, (_, at)| ctx.now < *at + REPEAT_INTERVAL);
-        let mut by_host: BTreeMap<NodeId, Vec<Traffic>> = BTreeMap::new();
+        let mut by_host: SortedMap<NodeId, Vec<Traffic>> = SortedMap::new();
         for (host, traffic) in traffic {
             let key = (traffic.task, traffic.epoch);
             if sent

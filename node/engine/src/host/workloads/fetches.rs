@@ -1,9 +1,9 @@
 //! Fetching the images, files and secrets of an update before its tasks are placed here.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::declared::DeclaredMessage;
 use starling_wire::{JobId, JobSpec, NodeId, Time};
 
@@ -26,7 +26,7 @@ struct Fetch {
 }
 
 #[derive(Default)]
-pub(super) struct Fetches(BTreeMap<JobId, Fetch>);
+pub(super) struct Fetches(SortedMap<JobId, Fetch>);
 
 impl Host {
     pub(crate) fn running_fetches(&self) -> impl Iterator<Item = (JobId, &Arc<JobSpec>)> {

@@ -1,9 +1,9 @@
 //! The host's part in offers and keep-alive. Owners normally end both; the host does so if they cannot.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::batch::OFFER_TIMEOUT;
 use starling_wire::{Epoch, JobFile, JobId, Launch, NodeId, Outcome, TaskId, Time, codec};
 
@@ -20,11 +20,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Frameworks {
     /// When offered placements are given up.
-    offers: BTreeSet<(Time, TaskId, Epoch)>,
+    offers: SortedSet<(Time, TaskId, Epoch)>,
     /// The input files of launches that have any.
-    files: BTreeMap<TaskId, Vec<JobFile>>,
+    files: SortedMap<TaskId, Vec<JobFile>>,
     /// For each job with `keep_alive`, when one of its owners was last reachable.
-    owned: BTreeMap<JobId, Time>,
+    owned: SortedMap<JobId, Time>,
     next_check: Option<Time>,
 }
 

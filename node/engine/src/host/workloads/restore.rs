@@ -1,8 +1,8 @@
 //! Continuing after a restart of the daemon or the machine.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use starling_sorted::SortedMap;
 use starling_wire::job::Partition;
 use starling_wire::{Epoch, JobId, JobSpec, Outcome, TaskId, Time, codec};
 
@@ -16,15 +16,15 @@ use crate::input::RecoveredTask;
 use crate::saved::{self, AllocationRow, MAX_NOTE};
 
 /// The stored allocations, each with the executor's state.
-type Restored<'a> = BTreeMap<TaskId, (AllocationRow, Option<&'a RecoveredTask>)>;
+type Restored<'a> = SortedMap<TaskId, (AllocationRow, Option<&'a RecoveredTask>)>;
 
 /// The executor's tasks, by task and epoch.
-type ExecutorTasks<'a> = BTreeMap<(TaskId, Epoch), &'a RecoveredTask>;
+type ExecutorTasks<'a> = SortedMap<(TaskId, Epoch), &'a RecoveredTask>;
 
 /// Returns the allocations that are known after a restart, and the executor's remaining tasks.
 fn known_placements<'a>(
-    rows: BTreeMap<TaskId, AllocationRow>,
-    specs: &BTreeMap<JobId, Arc<JobSpec>>,
+    rows: SortedMap<TaskId, AllocationRow>,
+    specs: &SortedMap<JobId, Arc<JobSpec>>,
     executor: &'a [RecoveredTask],
     ctx: &mut Ctx<'_>,
 ) -> (Restored<'a>, ExecutorTasks<'a>) {
@@ -67,14 +67,14 @@ impl Host {
     /// known ones that it does not hold are reported as lost.
     pub(crate) fn restore(
         &mut self,
-        rows: BTreeMap<TaskId, AllocationRow>,
-        specs: BTreeMap<JobId, JobSpec>,
+        rows: SortedMap<TaskId, AllocationRow>,
+        specs: SortedMap<JobId, JobSpec>,
         executor: &[RecoveredTask],
         draining: bool,
         drain_deadline: Option<Time>,
         ctx: &mut Ctx<'_>,
     ) {
-        let specs: BTreeMap<JobId, Arc<JobSpec>> = specs
+        let specs: SortedMap<JobId, Arc<JobSpec>> = specs
             .into_iter()
             .map(|(job, spec)| (job, Arc::new(spec)))
             .collect();

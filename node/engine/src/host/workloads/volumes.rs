@@ -1,8 +1,8 @@
 //! Volumes of the tasks that run here.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use starling_sorted::SortedMap;
 use starling_wire::{Epoch, JobId, JobSpec, Outcome, TaskId, Time, VolumeHome};
 
 use crate::context::Ctx;
@@ -20,13 +20,13 @@ pub(crate) struct VolumeUser {
 }
 
 /// The users of each volume that has some.
-pub(crate) type VolumeUsers = BTreeMap<String, Vec<VolumeUser>>;
+pub(crate) type VolumeUsers = SortedMap<String, Vec<VolumeUser>>;
 
 /// Tasks that wait until their volumes are checked, or until another version has left their data.
 #[derive(Default)]
 pub(super) struct DelayedStarts {
     /// The [`Effect::Start`] of each, and since when it waits.
-    all: BTreeMap<TaskId, (Effect, Time)>,
+    all: SortedMap<TaskId, (Effect, Time)>,
     has_new: bool,
 }
 

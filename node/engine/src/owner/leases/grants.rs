@@ -3,12 +3,12 @@
 //! majorities of the same owners one node is in both, so a task runs on one node at a time. The
 //! owners of such a job therefore never change, and all versions of a service have the same ones.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_gossip::{MemberState, is_metered};
 use starling_placement::Decision;
+use starling_sorted::SortedMap;
 use starling_wire::ids::rendezvous;
 use starling_wire::job::Partition;
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
@@ -134,7 +134,7 @@ impl Owner {
     }
 
     /// Restores stored grants. The times of their last renewals are unknown, so each counts from now.
-    pub(crate) fn restore_grants(&mut self, rows: BTreeMap<TaskId, GrantRow>, ctx: &mut Ctx<'_>) {
+    pub(crate) fn restore_grants(&mut self, rows: SortedMap<TaskId, GrantRow>, ctx: &mut Ctx<'_>) {
         let until = ctx.now + span(ctx.config.lease);
         for (task, row) in rows {
             let Some(job) = self.jobs.get(&task.job) else {

@@ -1,9 +1,8 @@
 //! Duplicate instances of a task, as after a partition: choosing the one to keep, and stopping the other.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-
 use starling_gossip::MemberState;
+use starling_sorted::map::Entry;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::job::{Partition, Reconcile};
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
 use starling_wire::{Epoch, NodeId, TaskId, Time};
@@ -23,9 +22,9 @@ type Overlap = (Time, NodeId);
 /// Duplicate task instances that are being stopped, until their hosts report the end.
 #[derive(Debug, Default)]
 pub(super) struct Duplicates(
-    BTreeMap<(NodeId, TaskId), (Epoch, Option<Overlap>)>,
+    SortedMap<(NodeId, TaskId), (Epoch, Option<Overlap>)>,
     /// Those to which no halt has been sent yet.
-    BTreeSet<(NodeId, TaskId)>,
+    SortedSet<(NodeId, TaskId)>,
 );
 
 impl Duplicates {

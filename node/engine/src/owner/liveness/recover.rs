@@ -1,7 +1,6 @@
 //! Continuing with jobs after a restart, and audits: regular comparisons with the hosts of tasks.
 
-use std::collections::BTreeMap;
-
+use starling_sorted::SortedMap;
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
 use starling_wire::{Epoch, JobId, NodeId, TaskId};
 
@@ -16,7 +15,7 @@ use crate::owner::timers::Timer;
 impl Owner {
     /// Restores the jobs that this node owned before a restart. Tasks stay placed until their host denies them or is
     /// gone. Placement is paused until hosts and other owners have had time to report.
-    pub(crate) fn restore(&mut self, jobs: BTreeMap<JobId, Job>, ctx: &mut Ctx<'_>) {
+    pub(crate) fn restore(&mut self, jobs: SortedMap<JobId, Job>, ctx: &mut Ctx<'_>) {
         let mut open = false;
         let ids: Vec<JobId> = jobs.keys().copied().collect();
         for mut job in jobs.into_values() {

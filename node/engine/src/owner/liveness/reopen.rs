@@ -2,9 +2,9 @@
 //! another one runs, for example across a partition. The task then continues, and owners that recorded the failure
 //! discard it.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::job::{Partition, Reconcile};
 use starling_wire::replicas::{JobReplica, TaskEnd, TaskReplica};
 use starling_wire::{Epoch, JobId, JobSpec, NodeId, Outcome, Restart, TaskId, Time};
@@ -27,7 +27,7 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Instances that were reported running although their task has ended, with the time of the first report.
 #[derive(Debug, Default)]
-pub(super) struct Returned(BTreeMap<(NodeId, TaskId), (Epoch, Time)>);
+pub(super) struct Returned(SortedMap<(NodeId, TaskId), (Epoch, Time)>);
 
 impl Returned {
     /// Records a report. Returns true if it repeats one that is at least `delay` old.

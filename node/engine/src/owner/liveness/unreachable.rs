@@ -1,9 +1,9 @@
 //! Rescheduling the tasks of unreachable nodes, immediately or after the job's `replace_after`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_gossip::MemberState;
+use starling_sorted::SortedMap;
 use starling_units::Backoff;
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::{Epoch, NodeId, TaskId, Time};
@@ -29,7 +29,7 @@ const MAX_LOSSES: usize = 1_024;
 /// Recent losses per node, so that a flapping link does not restart the tasks behind it every time. Those
 /// during which this node was cut off from all others are counted apart, because the lost node is not their cause.
 #[derive(Debug, Default)]
-pub(super) struct Losses(BTreeMap<(NodeId, bool), (u32, Time)>);
+pub(super) struct Losses(SortedMap<(NodeId, bool), (u32, Time)>);
 
 impl Losses {
     pub(super) fn lost(&mut self, node: NodeId, is_cut_off: bool, now: Time) {

@@ -1,8 +1,7 @@
 //! The commands that write declarations, including the released ones that name a job ID.
 
-use std::collections::BTreeSet;
-
 use starling_placement::Amounts;
+use starling_sorted::SortedSet;
 use starling_wire::declared::{Entry, Name, Phase, Transition, Verb, Version};
 use starling_wire::job::Partition;
 use starling_wire::{JobId, JobSpec, SpecError, Time};
@@ -36,7 +35,7 @@ impl Owner {
         Writer::new(self.declarations(), project, ctx.me, cluster_date(ctx))
     }
 
-    fn write_rows(&mut self, rows: Vec<Entry>, ctx: &mut Ctx<'_>) -> BTreeSet<Key> {
+    fn write_rows(&mut self, rows: Vec<Entry>, ctx: &mut Ctx<'_>) -> SortedSet<Key> {
         let keys = rows.iter().map(Row::key).collect();
         self.reconciler.write(rows, ctx);
         keys
@@ -47,7 +46,7 @@ impl Owner {
         name: &Name,
         edit: Edit,
         ctx: &mut Ctx<'_>,
-    ) -> BTreeSet<Key> {
+    ) -> SortedSet<Key> {
         let mut writer = self.writer(&name.0, ctx);
         writer.close_revisions(&name.0);
         writer.edit(name, edit);
@@ -141,7 +140,7 @@ impl Owner {
         ctx: &Ctx<'_>,
     ) -> Result<(), CommandError> {
         check_storage(ctx)?;
-        let mut names = BTreeSet::new();
+        let mut names = SortedSet::new();
         for spec in &mut apply.jobs {
             if !spec.is_declarable()
                 || spec.project != apply.project

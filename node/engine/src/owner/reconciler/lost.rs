@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::seq::IteratorRandom;
+use starling_sorted::Order as _;
 use starling_wire::declared::{Current, DeclaredMessage, Name, Orphan, Phase, Service};
 use starling_wire::ids::rendezvous;
 use starling_wire::replicas::{Acting, MAX_OWNERS, MAX_REPLICAS_PER_MESSAGE};
@@ -270,7 +271,7 @@ impl Owner {
     pub(super) fn locate(&self, jobs: &[JobId], ctx: &mut Ctx<'_>) {
         for chunk in jobs.chunks(MAX_REPLICAS_PER_MESSAGE) {
             let mut nodes: Vec<_> = other_holders(ctx.gossip).collect();
-            nodes.sort_by_key(|node| {
+            nodes.order_by_key(|node| {
                 (
                     !self.reconciler.contacts.contains_key(node),
                     !ctx.gossip.is_linked(node),

@@ -1,10 +1,10 @@
 //! Spreads the table among admins, and answers a command when its rows are on enough disks.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::{IteratorRandom, SliceRandom};
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_wire::declared::{DeclaredMessage, Entry, Verb};
 use starling_wire::job::MAX_COUNT;
 use starling_wire::replicas::MAX_OWNERS;
@@ -38,7 +38,7 @@ pub(super) struct PendingCommand {
     /// The number of its first message.
     first: u64,
     /// The unacknowledged messages to each node that was asked, including this one.
-    missing: BTreeMap<NodeId, BTreeSet<u64>>,
+    missing: SortedMap<NodeId, SortedSet<u64>>,
     waits: u32,
 }
 
@@ -142,7 +142,7 @@ impl Owner {
         let conflicts = rows
             .iter()
             .flat_map(|row| self.declarations().conflicts(row, me));
-        let conflicts: BTreeMap<_, _> = conflicts.map(|it| (it.0.name.clone(), it)).collect();
+        let conflicts: SortedMap<_, _> = conflicts.map(|it| (it.0.name.clone(), it)).collect();
         for (service, lost, won, stamp) in conflicts.into_values() {
             let (lost, won, there) = (
                 command_name(lost),
@@ -180,7 +180,7 @@ impl Owner {
             Entry::Service(it) => Some(it.current.as_ref()?.actor),
             _ => None,
         });
-        for actor in actors.collect::<BTreeSet<_>>() {
+        for actor in actors.collect::<SortedSet<_>>() {
             if actor != ctx.me
                 && !ctx.gossip.is_linked(&actor)
                 && ctx.is_alive(&actor)
@@ -253,7 +253,7 @@ impl Owner {
         &mut self,
         request: RequestId,
         reply: Reply,
-        keys: BTreeSet<Key>,
+        keys: SortedSet<Key>,
         ctx: &mut Ctx<'_>,
     ) {
         // An acknowledgement from before a restart must not count.
@@ -286,7 +286,7 @@ impl Owner {
             return self.answer_if_stored(request, ctx);
         }
         let mut peers: Vec<_> = other_holders(ctx.gossip).collect();
-        peers.sort_by_key(|it| {
+        peers.order_by_key(|it| {
             (
                 command.missing.contains_key(it),
                 !ctx.gossip.is_linked(it),

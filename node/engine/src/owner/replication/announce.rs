@@ -3,8 +3,7 @@
 //! Each owner tracks which one announced the job's end, see `job::completion`. An acting owner that is about to
 //! announce counts as having done so. After a crash it asks the others, or the next acting owner asks it.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
 use starling_wire::replicas::JobReplica;
 use starling_wire::{Epoch, JobId, NodeId, TaskId};
@@ -58,12 +57,12 @@ impl Owner {
         let owing = |job: &Job| match job.completion.announcer() {
             None => Some(job.role.awaited().copied().collect()),
             Some(node) if node != ctx.me && !job.completion.is_confirmed() => {
-                Some(BTreeSet::from([node]))
+                Some(SortedSet::from([node]))
             }
             Some(_) => None,
         };
         let late = self.jobs.values().filter(over);
-        let late: Vec<(JobId, BTreeSet<NodeId>)> =
+        let late: Vec<(JobId, SortedSet<NodeId>)> =
             late.filter_map(|job| Some((job.id, owing(job)?))).collect();
         for (id, owing) in late {
             for node in owing {
@@ -106,7 +105,7 @@ impl Owner {
     }
 
     /// Announces results that another owner has stored, and lets their hosts delete them.
-    pub(super) fn commit(&mut self, id: JobId, tasks: &BTreeSet<u32>, ctx: &mut Ctx<'_>) {
+    pub(super) fn commit(&mut self, id: JobId, tasks: &SortedSet<u32>, ctx: &mut Ctx<'_>) {
         if !self.replication.uncommitted.has_job(id) {
             return;
         }
@@ -134,7 +133,7 @@ impl Owner {
             );
             return;
         };
-        let mut noted: BTreeMap<NodeId, Vec<(TaskId, Epoch, bool)>> = BTreeMap::new();
+        let mut noted: SortedMap<NodeId, Vec<(TaskId, Epoch, bool)>> = SortedMap::new();
         for index in tasks {
             let task_id = job.task_id(*index);
             let Some(task) = job.task(*index) else {

@@ -1,7 +1,6 @@
 //! The nodes that share jobs with this one, as current or former owners.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobId, NodeId};
 
 use crate::job::Job;
@@ -9,9 +8,9 @@ use crate::job::Job;
 /// Jobs indexed by their other owners, current and former.
 #[derive(Debug, Default)]
 pub(in crate::owner) struct CoOwners {
-    all: BTreeMap<NodeId, BTreeSet<JobId>>,
+    all: SortedMap<NodeId, SortedSet<JobId>>,
     /// The subset of `all` that is unfinished or finished recently. These nodes are monitored.
-    open: BTreeMap<NodeId, BTreeSet<JobId>>,
+    open: SortedMap<NodeId, SortedSet<JobId>>,
     /// Whether the set of nodes to monitor has changed since the flag was reset.
     changed: bool,
 }
@@ -27,7 +26,7 @@ impl CoOwners {
             if !job.state.is_over() {
                 let jobs = self.open.entry(*owner).or_insert_with(|| {
                     self.changed = true;
-                    BTreeSet::new()
+                    SortedSet::new()
                 });
                 jobs.insert(job.id);
             }
@@ -83,12 +82,12 @@ impl CoOwners {
         self.all.get(node).is_some_and(|ids| ids.contains(job))
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&NodeId, &BTreeSet<JobId>)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&NodeId, &SortedSet<JobId>)> {
         self.all.iter()
     }
 
     /// The nodes that share open jobs, each with those jobs.
-    pub(in crate::owner) fn open(&self) -> impl Iterator<Item = (&NodeId, &BTreeSet<JobId>)> {
+    pub(in crate::owner) fn open(&self) -> impl Iterator<Item = (&NodeId, &SortedSet<JobId>)> {
         self.open.iter()
     }
 

@@ -1,7 +1,6 @@
 //! Sending job records to their other owners, and handling the acknowledgements.
 
-use std::collections::BTreeSet;
-
+use starling_sorted::SortedSet;
 use starling_wire::jobs::JobMessage;
 use starling_wire::replicas::MAX_REPLICAS_PER_MESSAGE;
 use starling_wire::{JobId, NodeId, TaskId};
@@ -60,7 +59,7 @@ impl Owner {
         self.timers.cancel(sent.again, Timer::Copy(from, seq));
 
         let [owing, unknown, over, lacking] =
-            [owing, unknown, over, lacking].map(|jobs| -> BTreeSet<JobId> {
+            [owing, unknown, over, lacking].map(|jobs| -> SortedSet<JobId> {
                 jobs.iter()
                     .copied()
                     .take(MAX_REPLICAS_PER_MESSAGE)

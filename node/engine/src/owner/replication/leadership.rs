@@ -1,8 +1,8 @@
 //! The acting owner of a job: taking over from one that is gone, and following one that acts in a later term.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_sorted::SortedSet;
 use starling_wire::jobs::JobMessage;
 use starling_wire::replicas::{Acting, JobReplica, MAX_OWNERS};
 use starling_wire::{JobId, NodeId, TaskId};
@@ -274,7 +274,7 @@ impl Owner {
             .tasks
             .iter()
             .filter(|it| it.state.is_placed() && !it.is_confirmed());
-        let hosts: BTreeSet<_> = unconfirmed
+        let hosts: SortedSet<_> = unconfirmed
             .filter_map(|it| it.node)
             .filter(|it| ctx.is_alive(it))
             .collect();
@@ -344,7 +344,7 @@ impl Owner {
         let Some(job) = self.jobs.get(&id) else {
             return Vec::new();
         };
-        let nodes: BTreeSet<NodeId> = job
+        let nodes: SortedSet<NodeId> = job
             .tasks
             .iter()
             .filter(|task| matches!(task.state, TaskState::Starting | TaskState::Running))
@@ -378,7 +378,7 @@ impl Owner {
                 job.role.wait_for(node);
             }
         }
-        let peers: BTreeSet<NodeId> = job
+        let peers: SortedSet<NodeId> = job
             .owners
             .iter()
             .chain(&job.former)
@@ -501,7 +501,7 @@ impl Owner {
     pub(in crate::owner) fn redirect(
         &self,
         host: NodeId,
-        jobs: &BTreeSet<JobId>,
+        jobs: &SortedSet<JobId>,
         ctx: &mut Ctx<'_>,
     ) {
         self.announce_to(host, jobs.iter().copied(), ctx);

@@ -3,8 +3,7 @@
 mod progress;
 mod unknown;
 
-use std::collections::BTreeSet;
-
+use starling_sorted::SortedSet;
 use starling_wire::jobs::JobMessage;
 use starling_wire::replicas::{
     JobReplica, MAX_OWNERS, MAX_REPLICAS_PER_MESSAGE, TaskEnd, TaskReplica,
@@ -372,7 +371,7 @@ impl Owner {
         let Some(job) = self.jobs.get_mut(&id) else {
             return violated!("cannot stop {id}: unknown job");
         };
-        let indices: BTreeSet<u32> = if all {
+        let indices: SortedSet<u32> = if all {
             (0..job.len()).collect()
         } else {
             tasks.iter().copied().collect()

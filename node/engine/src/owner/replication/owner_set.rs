@@ -3,9 +3,9 @@
 
 use std::cell::LazyCell;
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 
 use starling_gossip::{Member, MemberState, is_metered, is_public};
+use starling_sorted::{Order as _, SortedSet};
 use starling_wire::ids::rendezvous;
 use starling_wire::job::Partition;
 use starling_wire::replicas::MAX_OWNERS;
@@ -99,7 +99,7 @@ impl Owner {
             .map(|(peer, _)| *peer)
             .collect();
         self.dismiss_workers(ctx);
-        let mut unfit = BTreeSet::new();
+        let mut unfit = SortedSet::new();
         let needed = LazyCell::new(|| available_admins(ctx));
         for peer in peers {
             let member = ctx.gossip.member(&peer);
@@ -387,7 +387,7 @@ pub(super) fn able_owners(ctx: &Ctx<'_>) -> Vec<NodeId> {
     let (gossip, me) = (ctx.gossip, ctx.me.head());
     let has_sites = gossip.has_remote_members();
     let mut able: Vec<Member<'_>> = gossip.members().filter(|it| is_able(it, ctx)).collect();
-    able.sort_by_cached_key(|member| {
+    able.order_by_cached_key(|member| {
         let is_remote = has_sites && gossip.is_remote(&member.node);
         let rank = Reverse(rendezvous(me, member.node.head()));
         (member.fixed.is_some_and(is_metered), is_remote, rank)

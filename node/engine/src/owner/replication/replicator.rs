@@ -1,7 +1,6 @@
 //! Tracks the changes that each other owner may lack. One message per peer is in flight, so changes are batched under load.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::replicas::{
     JobHead, JobReplica, MAX_REPLICAS_PER_MESSAGE, TaskEnd, TaskReplica,
 };
@@ -23,7 +22,7 @@ const TASK_BYTES: usize = 112;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Delta {
     pub(super) head: bool,
-    pub(super) tasks: BTreeSet<u32>,
+    pub(super) tasks: SortedSet<u32>,
     /// In a sent message: whether it reported the job's update as complete.
     pub(super) was_complete: bool,
 }
@@ -34,22 +33,22 @@ pub(super) struct Sent {
     seq: u64,
     /// When it counts as lost.
     pub(super) again: Time,
-    pub(super) items: BTreeMap<JobId, Delta>,
+    pub(super) items: SortedMap<JobId, Delta>,
 }
 
 /// The queued and unacknowledged changes for one peer.
 #[derive(Debug, Default)]
 struct Peer {
-    news: BTreeMap<JobId, Delta>,
+    news: SortedMap<JobId, Delta>,
     sent: Option<Sent>,
 }
 
 /// The pending changes for all peers.
 #[derive(Debug, Default)]
 pub(super) struct Replicator {
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
     /// Peers to which something may have to be sent.
-    unsent: BTreeSet<NodeId>,
+    unsent: SortedSet<NodeId>,
     seq: u64,
 }
 
@@ -67,7 +66,7 @@ impl Replicator {
     /// Queues a job's whole record for `peer`, with the head only if `head` is set. Returns whether anything was
     /// queued.
     pub(super) fn all(&mut self, peer: NodeId, job: &Job, head: bool) -> bool {
-        let tasks: BTreeSet<u32> = (0..)
+        let tasks: SortedSet<u32> = (0..)
             .zip(&job.tasks)
             .filter(|(_, task)| task.has_replicated_state())
             .map(|(index, _)| index)
@@ -126,7 +125,7 @@ impl Replicator {
     }
 
     /// Queues these tasks to be resent after `peer` has sent its own changes.
-    pub(super) fn hold_back(&mut self, peer: NodeId, job: JobId, tasks: BTreeSet<u32>) {
+    pub(super) fn hold_back(&mut self, peer: NodeId, job: JobId, tasks: SortedSet<u32>) {
         let peer = self.peers.entry(peer).or_default();
         peer.news.entry(job).or_default().tasks.extend(tasks);
     }
@@ -147,7 +146,7 @@ impl Replicator {
     }
 
     /// Takes the peers for which a message may be due.
-    pub(super) fn take_unsent(&mut self) -> BTreeSet<NodeId> {
+    pub(super) fn take_unsent(&mut self) -> SortedSet<NodeId> {
         std::mem::take(&mut self.unsent)
     }
 
@@ -161,7 +160,7 @@ impl Replicator {
     ) -> Option<(u64, Vec<JobReplica>)> {
         let peer = self.peers.get_mut(&to).filter(|peer| peer.sent.is_none())?;
         let mut items = Vec::new();
-        let mut sent = BTreeMap::new();
+        let mut sent = SortedMap::new();
         let mut bytes = 0;
         while bytes < MAX_MESSAGE_BYTES
             && items.len() < MAX_REPLICAS_PER_MESSAGE
@@ -172,7 +171,7 @@ impl Replicator {
             };
             let mut delta = Delta {
                 head: std::mem::take(&mut news.head),
-                tasks: BTreeSet::new(),
+                tasks: SortedSet::new(),
                 was_complete: job.update.complete,
             };
             bytes += ITEM_BYTES;

@@ -1,8 +1,8 @@
 //! Deleting the records of finished jobs: after their retention time, or earlier on request or to make space.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_sorted::SortedSet;
 use starling_wire::jobs::JobMessage;
 use starling_wire::{JobId, NodeId, SpecError, Time};
 
@@ -22,7 +22,7 @@ pub(in crate::owner) fn retained_until(job: &Job, ctx: &Ctx<'_>) -> Time {
 
 /// Asks the other owners to delete a job.
 fn disown(job: &Job, ctx: &mut Ctx<'_>) {
-    let others: BTreeSet<NodeId> = job.owners.iter().chain(&job.former).copied().collect();
+    let others: SortedSet<NodeId> = job.owners.iter().chain(&job.former).copied().collect();
     for other in others {
         if other != ctx.me && ctx.is_alive(&other) {
             ctx.send(other, JobMessage::Disown(vec![job.id]));

@@ -4,9 +4,9 @@
 //! With partial views, the groups meet at the members whose IDs are nearest to that of the node that accepted the job.
 //! Every view has its ring neighbours, so each referral leads nearer, as in a lookup in a distributed hash table.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_wire::jobs::JobMessage;
 use starling_wire::update::Versions;
 use starling_wire::{NodeId, Time};
@@ -27,7 +27,7 @@ const CONTACT_TTL: Duration = Duration::from_secs(1_800);
 /// Nodes that stay in the view for a search: by taker and node, the time of the last mention.
 #[derive(Default)]
 struct Contacts {
-    mentions: BTreeMap<(NodeId, NodeId), Time>,
+    mentions: SortedMap<(NodeId, NodeId), Time>,
     is_changed: bool,
 }
 
@@ -64,7 +64,7 @@ pub(super) struct OwnerSearch {
     /// The owners that have asked this node.
     seekers: Contacts,
     /// The members that have recently joined or returned, and when.
-    arrivals: BTreeMap<NodeId, Time>,
+    arrivals: SortedMap<NodeId, Time>,
 }
 
 impl OwnerSearch {
@@ -90,7 +90,7 @@ fn meeting_nodes(taker: NodeId, ctx: &Ctx<'_>) -> Vec<NodeId> {
         it.state.is_live() && it.fixed.is_some() && !is_spared
     });
     let mut nodes: Vec<NodeId> = members.map(|it| it.node).collect();
-    nodes.sort_by_key(|node| {
+    nodes.order_by_cached_key(|node| {
         node.head()
             .wrapping_sub(taker.head())
             .cast_signed()
@@ -181,7 +181,7 @@ impl Owner {
                 is_later_term(job.term) || !job.former.is_empty() || job.generation > 0;
             has_changed && (job.actor == me || job.state.is_over())
         });
-        let takers: BTreeSet<NodeId> = jobs.clone().map(|job| job.taker).collect();
+        let takers: SortedSet<NodeId> = jobs.clone().map(|job| job.taker).collect();
         let turn = (audits / LOOKUP_AUDITS) as usize % takers.len().max(1);
         search.taker = takers.into_iter().nth(turn);
         let Some(taker) = search.taker else {

@@ -1,7 +1,6 @@
 //! Answering a submit request once enough owners have stored the job.
 
-use std::collections::BTreeMap;
-
+use starling_sorted::SortedMap;
 use starling_wire::{JobId, NodeId};
 
 use crate::config::REPLICATION_TIMEOUT;
@@ -16,7 +15,7 @@ const MAX_WAITS: u32 = 3;
 
 /// Unanswered submit requests by job, each with the number of times that it has timed out.
 #[derive(Default)]
-pub(super) struct Submits(BTreeMap<JobId, (RequestId, u32)>);
+pub(super) struct Submits(SortedMap<JobId, (RequestId, u32)>);
 
 impl Submits {
     fn insert(&mut self, job: JobId, request: RequestId) {

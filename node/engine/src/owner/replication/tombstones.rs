@@ -1,8 +1,7 @@
 //! Tombstones of finished jobs whose results have expired. An owner that was unreachable for longer than the retention
 //! still has a record with unfinished tasks, and the tombstone keeps it from running them.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::jobs::JobMessage;
 use starling_wire::{JobId, Time};
 
@@ -18,8 +17,8 @@ const MAX_CLOSED: usize = 1 << 16;
 /// The tombstones, by job and by age.
 #[derive(Debug, Default)]
 pub(super) struct Tombstones {
-    jobs: BTreeMap<JobId, Tombstone>,
-    order: BTreeSet<(Time, JobId)>,
+    jobs: SortedMap<JobId, Tombstone>,
+    order: SortedSet<(Time, JobId)>,
 }
 
 impl Tombstones {

@@ -1,12 +1,11 @@
 //! Task results that are not yet on a second owner's disk, and therefore not announced.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobId, TaskId};
 
 /// Indices of the tasks with an uncommitted result, by job.
 #[derive(Debug, Default)]
-pub(super) struct Uncommitted(BTreeMap<JobId, BTreeSet<u32>>);
+pub(super) struct Uncommitted(SortedMap<JobId, SortedSet<u32>>);
 
 impl Uncommitted {
     pub(super) fn insert(&mut self, task: TaskId) {

@@ -1,9 +1,9 @@
 //! This owner's accounts with the ledgers of its projects. It has one only while a project has a quota or projects compete.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_placement::{Amounts, Priority};
+use starling_sorted::SortedMap;
 use starling_wire::sharing::{SharingMessage, Usage, UsageReport};
 use starling_wire::{NodeId, Time};
 
@@ -48,7 +48,7 @@ pub(super) struct Account {
 
 #[derive(Debug, Default)]
 pub(super) struct Accounts {
-    all: BTreeMap<String, Account>,
+    all: SortedMap<String, Account>,
     contested_until: Time,
     /// Whether tasks were queued, placed or removed since the last report.
     is_touched: bool,

@@ -3,8 +3,7 @@
 //! The host paths that an update writes to are preferred in the same way, so that a new task starts on the node of the old
 //! one that has stopped, instead of joining one that still runs.
 
-use std::collections::BTreeMap;
-
+use starling_sorted::SortedMap;
 use starling_wire::NodeId;
 
 use super::Placer;
@@ -28,7 +27,7 @@ impl Placer<'_> {
         }
         let previous = job.spec.replaces.filter(|_| job.is_updating());
         let previous = previous.and_then(|id| self.jobs.get(&id));
-        let mut unused: BTreeMap<NodeId, u32> = BTreeMap::new();
+        let mut unused: SortedMap<NodeId, u32> = SortedMap::new();
         for task in previous.iter().flat_map(|previous| &previous.tasks) {
             if let Some(node) = task.node.filter(|_| task.state == TaskState::Pending) {
                 *unused.entry(node).or_default() += 1;

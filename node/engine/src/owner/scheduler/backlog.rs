@@ -1,7 +1,7 @@
 //! The backlog of jobs with batch settings. Their ready tasks enter the queue only as far as the job's window allows, so
 //! bids, holds and quotas see only the tasks that may start.
 
-use std::collections::BTreeSet;
+use starling_sorted::SortedSet;
 
 use super::Scheduler;
 use crate::job::QueueKey;
@@ -44,7 +44,7 @@ impl Scheduler {
         waiting
     }
 
-    pub(in crate::owner) fn take_backlog(&mut self, key: &QueueKey) -> BTreeSet<u32> {
+    pub(in crate::owner) fn take_backlog(&mut self, key: &QueueKey) -> SortedSet<u32> {
         let backlog = self.queue.backlogs.get_mut(key);
         backlog.map(std::mem::take).unwrap_or_default()
     }
@@ -72,6 +72,6 @@ mod tests {
         scheduler.enqueue(key, [0]);
         assert_eq!(scheduler.admit(key, 1), 4, "it is queued already");
         scheduler.dequeue(&key, 2);
-        assert_eq!(scheduler.queued(&key), BTreeSet::from([0, 1, 3, 4]));
+        assert_eq!(scheduler.queued(&key), SortedSet::from([0, 1, 3, 4]));
     }
 }

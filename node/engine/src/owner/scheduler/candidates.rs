@@ -1,12 +1,13 @@
 //! Candidate nodes for placement, and temporary backoff from unreliable ones.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use rand::RngExt;
 use starling_placement::plan::CachedNode;
 use starling_placement::select::is_free;
 use starling_placement::{Need, NodeFacts};
+use starling_sorted::SortedMap;
 use starling_units::Backoff;
 use starling_wire::{JobId, NodeId, Time};
 
@@ -24,7 +25,7 @@ const MAX_BACKED_OFF: usize = 1_024;
 /// Nodes that are temporarily avoided because they refused a claim while still reporting free capacity.
 #[derive(Debug, Default)]
 pub(super) struct Distrusted {
-    nodes: BTreeMap<NodeId, (Time, Duration)>,
+    nodes: SortedMap<NodeId, (Time, Duration)>,
 }
 
 impl Distrusted {
@@ -64,7 +65,7 @@ const FAILURE_BACKOFF: Backoff = Backoff::seconds(30, 600);
 /// are preferred.
 #[derive(Debug, Default)]
 pub(super) struct Failing {
-    nodes: BTreeMap<NodeId, Failures>,
+    nodes: SortedMap<NodeId, Failures>,
 }
 
 #[derive(Debug, Default)]

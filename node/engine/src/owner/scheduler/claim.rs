@@ -1,11 +1,11 @@
 //! Claims. An owner asks a host to run tasks, and claims the next candidate if the host refuses.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_placement::select::is_free;
 use starling_placement::{Decision, Resources};
+use starling_sorted::SortedSet;
 use starling_units::Backoff;
 use starling_wire::jobs::{JobMessage, MAX_TASKS, Refusal};
 use starling_wire::{Epoch, JobId, Load, NodeId, TaskId};
@@ -392,7 +392,7 @@ impl Owner {
         };
         let others = found.iter().map(|candidate| candidate.node);
         let others = others.filter(|node| *node != from);
-        let places: BTreeSet<NodeId> = others.filter(has_room).collect();
+        let places: SortedSet<NodeId> = others.filter(has_room).collect();
         // Tasks under a limit are queued later, and without a pause their new round could choose `from` again.
         let is_limited = self.replica_limit(job).is_some() || !job.spec.batch.is_default();
         let next = !places.is_empty() && !job.is_host_bound() && !is_limited;

@@ -4,12 +4,12 @@
 //! cannot block each other. When enough capacity is available, the owner locks one hold for each member. If all hosts agree,
 //! they preempt the tasks that have borrowed it, and the owner claims all members in one epoch.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_placement::FitScore;
 use starling_placement::gang::{addresses, distribute, hold_count};
 use starling_placement::select::{Purpose, is_free};
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_wire::sharing::HoldMode;
 use starling_wire::{JobId, NodeId, Time};
 
@@ -38,7 +38,7 @@ const MAX_GATHERING: usize = 32;
 /// The gangs that hold capacity, each with the time of its lock if it has one.
 #[derive(Debug, Default)]
 pub(super) struct Gangs {
-    gathering: BTreeMap<QueueKey, Option<Time>>,
+    gathering: SortedMap<QueueKey, Option<Time>>,
     started: u64,
 }
 
@@ -120,7 +120,7 @@ impl Placer<'_> {
 
     /// The hosts that could take members, in the order in which they get holds.
     fn rank_hosts(&self, job: &Job, ctx: &mut Ctx<'_>) -> Vec<Host> {
-        let holds: BTreeMap<NodeId, _> = self
+        let holds: SortedMap<NodeId, _> = self
             .scheduler
             .holds
             .of_job(job.id)
@@ -133,7 +133,7 @@ impl Placer<'_> {
             .filter_map(|node| as_candidate(ctx.gossip)(ctx.gossip.member(&node)?));
         let selection =
             self.selector(job, Purpose::Hold, ctx)
-                .select(known, None, &BTreeSet::new());
+                .select(known, None, &SortedSet::new());
         // Further tiers are used only while the better ones cannot start all members.
         let (mut known, mut available) = (Vec::new(), 0_u32);
         for tier in ctx
@@ -174,7 +174,7 @@ impl Placer<'_> {
             }
         });
         let mut hosts: Vec<Host> = hosts.collect();
-        hosts.sort_by_key(|host| (host.rank, host.hold));
+        hosts.order_by_key(|host| (host.rank, host.hold));
         hosts
     }
 
@@ -191,7 +191,7 @@ impl Placer<'_> {
             return possible;
         }
         let mode = self.gathering_mode(key, ctx);
-        let mut unused: BTreeSet<HoldKey> = self
+        let mut unused: SortedSet<HoldKey> = self
             .scheduler
             .holds
             .of_job(key.job)
@@ -386,7 +386,7 @@ fn member_addresses(members: &[(HoldKey, NodeId, u32)], ctx: &Ctx<'_>) -> Vec<St
                 .or_else(|| addr.strip_prefix("/ip6/"))
         });
         ips.filter_map(|rest| rest.split('/').next())
-            .collect::<BTreeSet<_>>()
+            .collect::<SortedSet<_>>()
             .into_iter()
             .collect()
     });

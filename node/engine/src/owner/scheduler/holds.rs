@@ -1,12 +1,12 @@
 //! The holds that this owner has on hosts. A task stays pending while it has holds, and takes the first capacity that it gets,
 //! unless others are already being preempted for it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rand::RngExt;
 use starling_placement::FitScore;
 use starling_placement::select::Purpose;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::sharing::{HoldMode, HoldRequest, HoldState, SharingMessage};
 use starling_wire::{JobId, NodeId, Time};
@@ -56,7 +56,7 @@ impl Hold {
 
 #[derive(Debug, Default)]
 pub(super) struct Holds {
-    all: BTreeMap<HoldKey, Hold>,
+    all: SortedMap<HoldKey, Hold>,
     is_timer_set: bool,
     /// Whether holds were added or renewed since their hosts were last taken.
     has_changed: bool,
@@ -64,7 +64,7 @@ pub(super) struct Holds {
 
 impl Scheduler {
     /// The hosts of holds, if they have changed. Closing their links would lose locks.
-    pub(in crate::owner) fn take_hold_hosts(&mut self) -> Option<BTreeSet<NodeId>> {
+    pub(in crate::owner) fn take_hold_hosts(&mut self) -> Option<SortedSet<NodeId>> {
         let hosts = || self.holds.all.values().map(|hold| hold.node).collect();
         std::mem::take(&mut self.holds.has_changed).then(hosts)
     }
@@ -246,7 +246,7 @@ impl Placer<'_> {
             .holds
             .iter()
             .map(|((job, _), _)| *job)
-            .collect::<BTreeSet<_>>()
+            .collect::<SortedSet<_>>()
         {
             self.release_unneeded_holds(job, ctx);
         }
@@ -255,7 +255,7 @@ impl Placer<'_> {
             .all
             .retain(|_, hold| hold.is_confirmed || hold.is_younger(RENEW_INTERVAL, ctx.now));
         self.scheduler.holds.has_changed = true;
-        let mut by_host: BTreeMap<NodeId, Vec<HoldRequest>> = BTreeMap::new();
+        let mut by_host: SortedMap<NodeId, Vec<HoldRequest>> = SortedMap::new();
         for (key, hold) in self.scheduler.holds.iter() {
             by_host
                 .entry(hold.node)
@@ -344,7 +344,7 @@ impl Placer<'_> {
             .of_job(job)
             .filter(|(_, hold)| hold.state.is_some());
         let name = |node: &NodeId| Some(ctx.gossip.member(node)?.fixed?.name.as_str());
-        let names: BTreeSet<&str> = holds.filter_map(|(_, hold)| name(&hold.node)).collect();
+        let names: SortedSet<&str> = holds.filter_map(|(_, hold)| name(&hold.node)).collect();
         let names = names.into_iter().take(4).collect::<Vec<_>>().join(", ");
         match self.scheduler.holds.preempting(job) {
             _ if names.is_empty() => names,

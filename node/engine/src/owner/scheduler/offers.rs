@@ -10,6 +10,7 @@ use starling_placement::select::Purpose;
 use starling_placement::{
     Candidate, Decision, Fit, FitScore, NodeLoad, Priority, Resources, Share, Terms, Verdict,
 };
+use starling_sorted::Order as _;
 use starling_wire::jobs::JobMessage;
 use starling_wire::sharing::{HoldMode, SharingMessage};
 use starling_wire::{NodeId, Time};
@@ -190,7 +191,7 @@ impl Placer<'_> {
         }
         let mut lanes: Vec<Lane> = self.scheduler.queue.lanes().cloned().collect();
         if lanes.len() > 1 && load.free.cpu > 0 {
-            lanes.sort_by_cached_key(|(priority, project)| {
+            lanes.order_by_cached_key(|(priority, project)| {
                 let terms = Terms {
                     priority: *priority,
                     project: project.clone(),

@@ -1,7 +1,6 @@
 //! Claims that hosts have not answered yet.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{Epoch, JobId, Load, NodeId, TaskId};
 
 /// A claim that was not answered yet.
@@ -17,7 +16,7 @@ pub(super) struct PendingClaim {
 
 /// Pending claims by request number.
 #[derive(Debug, Default)]
-pub(in crate::owner) struct PendingClaims(BTreeMap<u64, PendingClaim>);
+pub(in crate::owner) struct PendingClaims(SortedMap<u64, PendingClaim>);
 
 impl PendingClaims {
     pub(super) fn insert(&mut self, request: u64, claim: PendingClaim) {
@@ -44,7 +43,7 @@ impl PendingClaims {
     }
 
     /// The tasks with a pending claim at a node.
-    pub(in crate::owner) fn tasks_at(&self, node: NodeId) -> BTreeSet<TaskId> {
+    pub(in crate::owner) fn tasks_at(&self, node: NodeId) -> SortedSet<TaskId> {
         let tasks = self.at(node).flat_map(|claim| {
             let job = claim.job;
             let tasks = claim.tasks.iter();
@@ -88,7 +87,7 @@ mod tests {
             job: JobId(job),
             index: 3,
         };
-        assert_eq!(claims.tasks_at(a), BTreeSet::from([task(1), task(2)]));
+        assert_eq!(claims.tasks_at(a), SortedSet::from([task(1), task(2)]));
         assert!(claims.answered(1, b).is_none() && claims.answered(1, a).is_some());
         assert!(!claims.has_job(JobId(1)));
         claims.forget_node(a);

@@ -1,15 +1,14 @@
 //! Index of the unfinished placements by host.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobId, NodeId, TaskId};
 
 /// Placements by node.
 #[derive(Debug, Default)]
 pub(in crate::owner) struct PlacementIndex {
-    by_node: BTreeMap<NodeId, BTreeSet<TaskId>>,
+    by_node: SortedMap<NodeId, SortedSet<TaskId>>,
     /// Number of placements of each job.
-    by_job: BTreeMap<JobId, u32>,
+    by_job: SortedMap<JobId, u32>,
     /// Whether a node gained its first task or lost its last one since the flag was reset.
     changed: bool,
 }
@@ -18,7 +17,7 @@ impl PlacementIndex {
     pub(super) fn insert(&mut self, node: NodeId, task: TaskId) {
         let tasks = self.by_node.entry(node).or_insert_with(|| {
             self.changed = true;
-            BTreeSet::new()
+            SortedSet::new()
         });
         if tasks.insert(task) {
             *self.by_job.entry(task.job).or_default() += 1;

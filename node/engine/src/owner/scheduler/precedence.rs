@@ -1,11 +1,10 @@
 //! Priorities within a quota. Owners report the tasks that wait and those that may be preempted, and the project's ledger
 //! chooses the owner that preempts. Replicas of services keep their allowance, so they are never victims.
 
-use std::collections::BTreeSet;
-
 use starling_placement::preempt::{Cost, cheapest};
 use starling_placement::quota::{Ceiling, Precedence, Request};
 use starling_placement::{Amounts, Priority};
+use starling_sorted::{Order as _, SortedSet};
 use starling_wire::{TaskId, Time};
 
 use super::Placer;
@@ -45,7 +44,7 @@ impl Placer<'_> {
             .collect()
     }
 
-    fn victims(&self, now: Time) -> BTreeSet<TaskId> {
+    fn victims(&self, now: Time) -> SortedSet<TaskId> {
         self.scheduler.preemptions.victims(self.jobs, now).collect()
     }
 
@@ -119,7 +118,7 @@ impl Placer<'_> {
                 .iter()
                 .any(|(name, excess)| excess.min(it.frees.get(name)) > 0)
         });
-        candidates.sort_by_key(|it| it.cost);
+        candidates.order_by_key(|it| it.cost);
         candidates.truncate(MAX_CANDIDATES);
         let costs: Vec<_> = candidates.iter().map(|it| it.cost).collect();
         let freed = |set: &[usize], name: &str| {

@@ -1,14 +1,13 @@
 //! Preemption by priority. The owner asks scouts or hosts what it would cost, and requests a preempting hold on the cheapest
 //! host. The host chooses the victims.
 
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_placement::MeasuredFit;
 use starling_placement::Priority;
 use starling_placement::preempt::Cost;
 use starling_placement::select::Purpose;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::sharing::{HoldMode, SharingMessage};
 use starling_wire::update::Order;
 use starling_wire::{Epoch, JobId, NodeId, TaskId, Time};
@@ -46,7 +45,7 @@ struct Search {
     silent: Vec<NodeId>,
     deadline: Time,
     /// The hosts that have not been tried.
-    costs: BTreeMap<NodeId, Cost>,
+    costs: SortedMap<NodeId, Cost>,
     /// Whether a host was tried.
     has_tried: bool,
     /// Number of searches since a task of the job was last placed.
@@ -64,8 +63,8 @@ struct Victim {
 
 #[derive(Debug, Default)]
 pub(super) struct Preemptions {
-    searches: BTreeMap<JobId, Search>,
-    victims: BTreeMap<TaskId, Victim>,
+    searches: SortedMap<JobId, Search>,
+    victims: SortedMap<TaskId, Victim>,
 }
 
 impl Preemptions {
@@ -319,7 +318,7 @@ impl Placer<'_> {
                 .filter_map(|node| as_candidate(ctx.gossip)(ctx.gossip.member(node)?));
             let nodes = nodes.filter(|node| selector.accepts(node));
             let tiers = selector
-                .select(nodes, spread, &BTreeSet::new())
+                .select(nodes, spread, &SortedSet::new())
                 .tiers(1, &MeasuredFit);
             let ranked = tiers.iter().enumerate().flat_map(|(tier, nodes)| {
                 nodes

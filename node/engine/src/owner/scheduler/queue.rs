@@ -1,11 +1,11 @@
 //! The placement queue. For each job it holds the ready tasks, the current round, and the backoff after a round without
 //! free capacity. Jobs are ordered by priority and submission time.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_placement::Priority;
 use starling_placement::order::RoundRobin;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_units::Backoff;
 use starling_wire::{JobId, NodeId, Time};
 
@@ -21,7 +21,7 @@ pub(super) type Lane = (Priority, String);
 #[derive(Debug, Default)]
 pub(super) struct Entry {
     /// Tasks that may be placed now.
-    ready: BTreeSet<u32>,
+    ready: SortedSet<u32>,
     /// The round in progress.
     round: Option<u64>,
     /// Earliest time of the next round after one that found no capacity. Offers are still accepted.
@@ -31,7 +31,7 @@ pub(super) struct Entry {
     /// The time of the first of those rounds.
     waits_since: Time,
     /// Nodes probed since the job last waited. The next round prefers others.
-    asked: BTreeSet<NodeId>,
+    asked: SortedSet<NodeId>,
     /// Whether the job last waited for its project's quota.
     is_over_quota: bool,
 }
@@ -76,7 +76,7 @@ impl Entry {
         }
     }
 
-    pub(super) const fn asked(&self) -> &BTreeSet<NodeId> {
+    pub(super) const fn asked(&self) -> &SortedSet<NodeId> {
         &self.asked
     }
 }
@@ -88,17 +88,17 @@ pub(super) struct Blocked {
     /// How many of its tasks wait.
     pub(super) count: usize,
     /// Nodes probed since the job last waited.
-    pub(super) asked: BTreeSet<NodeId>,
+    pub(super) asked: SortedSet<NodeId>,
 }
 
 /// The tasks to be placed, by job.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    jobs: BTreeMap<QueueKey, Entry>,
+    jobs: SortedMap<QueueKey, Entry>,
     /// For each job with batch settings, the ready tasks that may not be placed yet.
-    pub(super) backlogs: BTreeMap<QueueKey, BTreeSet<u32>>,
+    pub(super) backlogs: SortedMap<QueueKey, SortedSet<u32>>,
     /// The order in which waiting jobs get capacity.
-    turns: BTreeMap<Lane, RoundRobin<QueueKey>>,
+    turns: SortedMap<Lane, RoundRobin<QueueKey>>,
 }
 
 impl Queue {

@@ -3,7 +3,6 @@
 mod decision;
 mod probes;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use starling_placement::plan::CachedNode;
 use starling_placement::sample::size;
 use starling_placement::select::{Exclusion, Purpose, is_free};
 use starling_placement::{Answer, Miss, Need, NodeLoad, Plan, Priority, Rule, plan};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{JobId, JobSpec, NodeId, Time};
 
 use super::candidates::{facts_of, sample_view};
@@ -51,9 +51,9 @@ pub(super) struct Round {
     /// Whether the candidates were probed. Otherwise their cached state is used as the reply.
     is_asked: bool,
     deadline: Time,
-    answers: BTreeMap<NodeId, ProbeReply>,
+    answers: SortedMap<NodeId, ProbeReply>,
     /// The reasons that hosts gave for accepting no task.
-    reasons: BTreeMap<NodeId, String>,
+    reasons: SortedMap<NodeId, String>,
     pub(super) excluded: Vec<(NodeId, Exclusion)>,
     /// Whether nodes at other sites were passed over.
     is_local: bool,
@@ -115,7 +115,7 @@ impl Placer<'_> {
         &mut self,
         request: u64,
         key: QueueKey,
-        places: Option<&BTreeSet<NodeId>>,
+        places: Option<&SortedSet<NodeId>>,
         ctx: &mut Ctx<'_>,
     ) {
         let (Some(job), Some(entry)) = (self.jobs.get(&key.job), self.scheduler.queue.get(&key))
@@ -162,8 +162,8 @@ impl Placer<'_> {
             plan,
             is_asked: ctx.config.policy.live && !is_current,
             deadline: ctx.reply_deadline(PROBE_TIMEOUT),
-            answers: BTreeMap::new(),
-            reasons: BTreeMap::new(),
+            answers: SortedMap::new(),
+            reasons: SortedMap::new(),
             excluded,
             is_local: tier.is_local,
             delayed_until: delay.map(|delay| ctx.now + delay),
@@ -181,7 +181,7 @@ impl Placer<'_> {
         job: &Job,
         selector: &Selector<'_>,
         most: u32,
-        places: Option<&BTreeSet<NodeId>>,
+        places: Option<&SortedSet<NodeId>>,
         ctx: &mut Ctx<'a>,
     ) -> (Vec<CachedNode<'a, NodeId>>, bool) {
         match (
@@ -242,7 +242,7 @@ impl Placer<'_> {
     /// The cached state of these candidates, including this owner's pending claims.
     pub(super) fn cached_nodes<'a>(
         &self,
-        places: &BTreeSet<NodeId>,
+        places: &SortedSet<NodeId>,
         ctx: &Ctx<'a>,
     ) -> Vec<CachedNode<'a, NodeId>> {
         let gossip = ctx.gossip;

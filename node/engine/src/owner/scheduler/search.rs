@@ -2,13 +2,13 @@
 //! Mitzenmacher (2001), between groups instead of nodes. Two groups are a small part of a large cluster, so a third is
 //! queried there if neither has a good candidate.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rand::RngExt;
 use starling_placement::Need;
 use starling_placement::plan::CachedNode;
 use starling_placement::select::{Purpose, is_free};
+use starling_sorted::SortedSet;
 use starling_wire::jobs::CandidateNode;
 use starling_wire::{JobId, JobSpec, NodeId};
 
@@ -42,7 +42,7 @@ pub(super) struct Search {
     asked: Vec<NodeId>,
     /// Those that have not answered.
     silent: Vec<NodeId>,
-    places: BTreeSet<NodeId>,
+    places: SortedSet<NodeId>,
 }
 
 impl Search {
@@ -100,7 +100,7 @@ impl Placer<'_> {
             tasks,
             asked: Vec::new(),
             silent: Vec::new(),
-            places: BTreeSet::new(),
+            places: SortedSet::new(),
         };
         self.ask_scouts(request, search, spec, &scouts, ctx);
         if self.scheduler.searches.contains_key(&request) {

@@ -1,11 +1,10 @@
 //! Collects an owner's knowledge of each node for [`select`].
 
-use std::collections::BTreeSet;
-
 use starling_gossip::Gossip;
 use starling_placement::plan::CachedNode;
 use starling_placement::select::{Exclusion, Purpose, Selection, Standing, select};
 use starling_placement::{MeasuredFit, Miss, Need};
+use starling_sorted::SortedSet;
 use starling_wire::{NodeId, Time};
 
 use super::explain::MAX_RULED_OUT;
@@ -89,7 +88,7 @@ impl Owner {
     pub(crate) fn exclusions(&self, job: &Job, gossip: &Gossip) -> Vec<(NodeId, Exclusion)> {
         let selector = self.plain_selector(job, Purpose::Place, need_of(&job.spec), gossip);
         let nodes = gossip.members().filter_map(as_candidate(gossip));
-        let mut excluded = selector.select(nodes, None, &BTreeSet::new()).excluded;
+        let mut excluded = selector.select(nodes, None, &SortedSet::new()).excluded;
         excluded.truncate(MAX_RULED_OUT);
         excluded
     }
@@ -106,7 +105,7 @@ impl Owner {
         // Staying is better than a node that the job avoids.
         let nodes = nodes.filter(|node| selector.restrictions(node).avoidance().is_none());
         selector
-            .select(nodes, None, &BTreeSet::new())
+            .select(nodes, None, &SortedSet::new())
             .tiers(1, &MeasuredFit)
     }
 }
@@ -117,7 +116,7 @@ impl<'a> Selector<'a> {
         &self,
         nodes: impl IntoIterator<Item = CachedNode<'n, NodeId>>,
         spread: Option<Spread<'_>>,
-        asked: &BTreeSet<NodeId>,
+        asked: &SortedSet<NodeId>,
     ) -> Selection<'n, 'a, NodeId> {
         let (job, sites, shares_ports) = (self.job, self.sites(), self.shares_ports());
         let entries = nodes.into_iter().map(|node| {

@@ -1,10 +1,10 @@
 //! The shares of projects, and preemption for fairness.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
 use starling_placement::{Amounts, Priority, Share, Terms};
+use starling_sorted::SortedMap;
 use starling_units::Backoff;
 use starling_wire::jobs::MAX_TASKS;
 use starling_wire::sharing::{HoldMode, SharingMessage, Usage};
@@ -130,8 +130,8 @@ impl Scheduler {
         &self,
         jobs: &Jobs,
         me: NodeId,
-    ) -> BTreeMap<String, ProjectStatus> {
-        let mut all: BTreeMap<String, ProjectStatus> = BTreeMap::new();
+    ) -> SortedMap<String, ProjectStatus> {
+        let mut all: SortedMap<String, ProjectStatus> = SortedMap::new();
         for job in jobs
             .values()
             .filter(|job| job.actor == me && !job.state.is_over())

@@ -1,9 +1,8 @@
 //! The distance of each candidate from a job's files and from the services that it uses.
 
-use std::collections::BTreeSet;
-
 use starling_gossip::Gossip;
 use starling_placement::site;
+use starling_sorted::SortedSet;
 use starling_wire::NodeId;
 
 use crate::job::Job;
@@ -12,7 +11,7 @@ use crate::owner::jobs::Jobs;
 pub(super) struct Sites<'a> {
     gossip: &'a Gossip,
     /// The nodes near which the job should run.
-    homes: BTreeSet<NodeId>,
+    homes: SortedSet<NodeId>,
     /// The size of its files.
     bytes: u64,
 }
@@ -52,13 +51,13 @@ impl<'a> Sites<'a> {
     }
 
     /// The hosts of the jobs that a job connects to or waits for, among the jobs that this node acts for.
-    fn hosts_of_used_services(job: &Job, jobs: &Jobs) -> BTreeSet<NodeId> {
+    fn hosts_of_used_services(job: &Job, jobs: &Jobs) -> SortedSet<NodeId> {
         let spec = &job.spec;
         let awaited = spec.after.iter().map(|after| &after.name);
         let names = spec.services.iter().chain(awaited);
         let names: Vec<String> = names.map(|name| spec.resolve_name(name)).collect();
         if names.is_empty() {
-            return BTreeSet::new();
+            return SortedSet::new();
         }
         let open = jobs.values();
         let open = open.filter(|other| other.actor == job.actor && !other.state.is_over());

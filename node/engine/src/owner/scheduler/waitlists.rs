@@ -1,9 +1,9 @@
 //! The host waitlists that this owner has joined for unplaced tasks.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_placement::{Share, Terms};
+use starling_sorted::SortedMap;
 use starling_wire::jobs::JobMessage;
 use starling_wire::sharing::SharingMessage;
 use starling_wire::{NodeId, Time};
@@ -21,7 +21,7 @@ const REJOIN_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The hosts whose waitlists this node has joined, each with the demands and the times of their requests.
 #[derive(Debug, Default)]
-pub(super) struct Waitlists(BTreeMap<NodeId, Vec<(Demand<'static>, Time)>>);
+pub(super) struct Waitlists(SortedMap<NodeId, Vec<(Demand<'static>, Time)>>);
 
 impl Waitlists {
     /// Returns whether the request must be sent, because the host is not known to have it.

@@ -1,10 +1,10 @@
 //! The reports about a job's placements, as rates.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_placement::Resources;
 use starling_placement::sizing::{RequestCounts, cores};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::sizing::{SizingMessage, UsageReport};
 use starling_wire::{Epoch, JobId, NodeId, TaskId, Time};
 
@@ -121,7 +121,7 @@ impl Meter {
 /// The placements that have recently been reported, by index and epoch. They include replicas that are being replaced.
 #[derive(Debug, Default)]
 pub(super) struct Meters {
-    all: BTreeMap<(u32, Epoch), Meter>,
+    all: SortedMap<(u32, Epoch), Meter>,
     requests: u32,
 }
 
@@ -218,7 +218,7 @@ impl Meters {
     }
 
     /// The nodes whose traffic is known.
-    pub(super) fn sources(&self) -> BTreeSet<NodeId> {
+    pub(super) fn sources(&self) -> SortedSet<NodeId> {
         self.active()
             .flat_map(|(_, meter, _)| &meter.report.sources)
             .copied()

@@ -1,9 +1,8 @@
 //! Services with one replica on each matching node. The replicas run apart from each other, and their number follows the
 //! number of nodes.
 
-use std::collections::BTreeSet;
-
 use starling_placement::could_ever;
+use starling_sorted::SortedSet;
 use starling_wire::{JobId, JobSpec, NodeId};
 
 use crate::context::Ctx;
@@ -35,7 +34,7 @@ impl Owner {
         };
         let placed = job.placed().filter_map(|(_, task)| task.node);
         let nodes = matching_nodes(&job.spec, ctx).into_iter().chain(placed);
-        let nodes: BTreeSet<NodeId> = nodes.filter(|it| !job.is_foreign(it, ctx.gossip)).collect();
+        let nodes: SortedSet<NodeId> = nodes.filter(|it| !job.is_foreign(it, ctx.gossip)).collect();
         let count = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
         if count != job.wanted() {
             self.set_count(id, count, ctx);

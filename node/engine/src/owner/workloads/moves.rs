@@ -5,11 +5,11 @@
 //! old placement keeps running; that placement is then tracked here and not in the task. Moves are soft state: a host
 //! repeats its request, and a new acting owner treats two placements of a task as duplicates.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_placement::Priority;
 use starling_placement::select::is_free;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::job::Partition;
 use starling_wire::jobs::{JobMessage, MAX_TASKS, Phase, Report};
 use starling_wire::update::Order;
@@ -123,9 +123,9 @@ enum Replacement {
 /// The moves in progress, at most one for each task.
 #[derive(Debug, Default)]
 pub(in crate::owner) struct Moves {
-    all: BTreeMap<TaskId, Move>,
+    all: SortedMap<TaskId, Move>,
     /// The members of sets whose hosts ask for a move, each with its host and the time of the first request.
-    notices: BTreeMap<TaskId, (NodeId, Time)>,
+    notices: SortedMap<TaskId, (NodeId, Time)>,
 }
 
 impl Moves {
@@ -237,7 +237,7 @@ impl Owner {
             .retain(|id, it| is_current(id, it.0));
         // Cancels first: a host that has stopped draining is about to offer its capacity to the replacement.
         self.advance_moves(ctx);
-        let mut misdirected = BTreeSet::new();
+        let mut misdirected = SortedSet::new();
         for (id, epoch) in tasks {
             match self.jobs.get(&id.job) {
                 Some(job) if job.actor == ctx.me => self.begin_move(from, id, epoch, urgent, ctx),

@@ -2,11 +2,11 @@
 //! every condition has been met once. It then releases the job. The release is stored in the job's record and
 //! replicated before the first task starts, so no later owner waits again.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_placement::Decision;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::after::{After, Condition, MAX_AFTER};
 use starling_wire::jobs::JobMessage;
 use starling_wire::sizing::SizingMessage;
@@ -51,7 +51,7 @@ pub(in crate::owner) fn wake_neighbours(spec: &JobSpec, ctx: &mut Ctx<'_>) {
                     job: NO_JOB,
                     project: project.to_owned(),
                     items,
-                    pinned: BTreeMap::new(),
+                    pinned: SortedMap::new(),
                 },
             );
         }
@@ -62,11 +62,11 @@ pub(in crate::owner) fn wake_neighbours(spec: &JobSpec, ctx: &mut Ctx<'_>) {
 #[derive(Debug, Default)]
 pub(super) struct Prerequisites {
     /// The conditions that have been met, by index in [`JobSpec::after`].
-    held: BTreeSet<u32>,
+    held: SortedSet<u32>,
     /// The acting owner that answered for each condition.
-    actors: BTreeMap<u32, NodeId>,
+    actors: SortedMap<u32, NodeId>,
     /// The conditions on jobs for which this node acts.
-    local: BTreeSet<u32>,
+    local: SortedSet<u32>,
     /// Number of queries so far.
     asked: u32,
     /// When this node released the job. Set until the other owners have stored that.
@@ -152,7 +152,7 @@ impl Owner {
                 self.holds(&spec.project, after, &spec.pipeline.jobs, ctx)?,
             ))
         });
-        let mut answers: BTreeMap<u32, bool> = answers.collect();
+        let mut answers: SortedMap<u32, bool> = answers.collect();
         // The tasks that meet a condition now may be about to be replaced.
         let is_changing = |it: &After| {
             spec.run_of.is_none()
@@ -297,7 +297,7 @@ impl Owner {
             return;
         };
         let spec = &job.spec;
-        let mut asked: BTreeSet<NodeId> = known.actors.values().copied().collect();
+        let mut asked: SortedSet<NodeId> = known.actors.values().copied().collect();
         if known.asked.is_multiple_of(BROADCAST_EVERY) || known.actors.is_empty() {
             let turn = if known.actors.is_empty() {
                 known.asked
@@ -323,7 +323,7 @@ impl Owner {
         &self,
         from: NodeId,
         (job, project): (JobId, &str),
-        (items, pinned): (&[After], &BTreeMap<String, JobId>),
+        (items, pinned): (&[After], &SortedMap<String, JobId>),
         ctx: &mut Ctx<'_>,
     ) {
         let known = (0..).zip(items.iter().take(MAX_AFTER));
@@ -376,7 +376,7 @@ impl Owner {
         &self,
         project: &str,
         after: &After,
-        pinned: &BTreeMap<String, JobId>,
+        pinned: &SortedMap<String, JobId>,
         ctx: &mut Ctx<'_>,
     ) -> Option<bool> {
         let is_match = |job: &&Job| {

@@ -3,11 +3,11 @@
 //! One replica moves at a time, and it keeps running until its replacement is ready. Replicas that cannot overlap with their
 //! replacement never move.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_gossip::Gossip;
 use starling_placement::select::Purpose;
+use starling_sorted::SortedMap;
 use starling_wire::job::Partition;
 use starling_wire::update::Order;
 use starling_wire::{JobId, JobSpec, NodeId, TaskId, Time};
@@ -49,7 +49,7 @@ struct Progress {
 /// The services whose replicas are not spread evenly.
 #[derive(Debug, Default)]
 pub(super) struct Rebalancing {
-    jobs: BTreeMap<JobId, Progress>,
+    jobs: SortedMap<JobId, Progress>,
     moves: u64,
 }
 
@@ -61,7 +61,7 @@ impl Rebalancing {
 
 /// The number of moves from the fullest domain to the emptiest of `targets` until they differ by at most one replica.
 fn moves_needed(
-    mut counts: BTreeMap<Domain<'_>, u32>,
+    mut counts: SortedMap<Domain<'_>, u32>,
     is_target: impl Fn(&Domain<'_>) -> bool,
 ) -> u32 {
     let mut moves = 0;
@@ -169,7 +169,7 @@ impl Owner {
             .filter(|it| Purpose::Place.admits(&need, it))
             .filter(|it| could_run(gossip, &it.node, it.facts.labels, &job.spec))
             .collect();
-        let counts: BTreeMap<_, _> = nodes
+        let counts: SortedMap<_, _> = nodes
             .iter()
             .map(|it| (spread.domain(&it.node), spread.beside(&it.node)))
             .collect();

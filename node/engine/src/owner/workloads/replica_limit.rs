@@ -1,9 +1,9 @@
 //! The limit on a job's placed tasks after a scale-down and during an update. Tasks beyond the limit stay pending, or
 //! are stopped if they are already placed.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_sorted::{Order as _, SortedSet};
 use starling_wire::job::{MAX_COUNT, Partition};
 use starling_wire::{JobId, JobSpec, Scale, SpecError, TaskId};
 
@@ -112,7 +112,7 @@ impl Owner {
                 .filter(|it| !it.is_rolled_back())
                 .or_else(|| self.jobs.get(&job.spec.replaces?))
         });
-        let taken: BTreeSet<u32> = other
+        let taken: SortedSet<u32> = other
             .iter()
             .flat_map(|it| it.placed())
             .map(|it| it.0)
@@ -131,7 +131,7 @@ impl Owner {
         let key = job.queue_key();
         // A replica that is being moved keeps its index.
         let mut idle = tasks.idle.clone();
-        idle.sort_by_key(|index| {
+        idle.order_by_key(|index| {
             (
                 !self.workloads.moves.contains(job.task_id(*index)),
                 taken.contains(index),
@@ -365,7 +365,7 @@ struct TaskGroups {
 }
 
 impl TaskGroups {
-    fn of(job: &Job, queued: BTreeSet<u32>, ctx: &Ctx<'_>) -> Self {
+    fn of(job: &Job, queued: SortedSet<u32>, ctx: &Ctx<'_>) -> Self {
         let mut places = Self::default();
         for (index, task) in (0..).zip(&job.tasks) {
             let pauses = |task: &Task| {
@@ -402,7 +402,7 @@ impl TaskGroups {
                 std::cmp::Reverse(*index),
             )
         };
-        places.placed.sort_by_key(worth);
+        places.placed.order_by_key(worth);
         places
     }
 

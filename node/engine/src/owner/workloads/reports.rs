@@ -1,9 +1,9 @@
 //! Reports of hosts about the placements that they hold.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use starling_sorted::SortedSet;
 use starling_wire::jobs::{JobMessage, MAX_TASKS, Phase, Report, Slowed};
 use starling_wire::{Epoch, JobSpec, NodeId, Outcome, TaskId, Time};
 
@@ -37,7 +37,7 @@ impl Owner {
     ) {
         let mut noted = Vec::new();
         let mut halts = Vec::new();
-        let (mut misdirected, mut unknown) = (BTreeSet::new(), BTreeSet::new());
+        let (mut misdirected, mut unknown) = (SortedSet::new(), SortedSet::new());
         for report in items.into_iter().take(MAX_TASKS) {
             let (task, epoch, known) = (report.task, report.epoch, report.noted);
             match self.jobs.get(&task.job) {
@@ -92,7 +92,7 @@ impl Owner {
 
     /// Answers reports from a worker that cannot prove that it hosts their jobs. Its placements count as unknown.
     pub(crate) fn dismiss_reports(&mut self, from: NodeId, items: &[Report], ctx: &mut Ctx<'_>) {
-        let (mut noted, mut halts, mut misdirected) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let (mut noted, mut halts, mut misdirected) = (Vec::new(), Vec::new(), SortedSet::new());
         for Report {
             task, epoch, phase, ..
         } in items.iter().take(MAX_TASKS)

@@ -3,10 +3,10 @@
 //! Each version is a job with its own owners, so an active run of an earlier version may be stored only on other nodes.
 //! The acting owner therefore asks all members before it starts a run, until one complete lookup has found nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_gossip::MemberState;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
 use starling_wire::schedule::Overlap;
 use starling_wire::{JobId, JobSpec, NodeId, RunOf, Time};
@@ -37,16 +37,16 @@ pub(super) struct ActiveRun {
 /// Lookups of active runs on other nodes, by scheduled job. Never saved: a new acting owner asks again.
 #[derive(Debug, Default)]
 pub(super) struct RunLookups {
-    pending: BTreeMap<JobId, Lookup>,
+    pending: SortedMap<JobId, Lookup>,
     /// Jobs whose active runs are all stored on this node.
-    local_only: BTreeSet<JobId>,
+    local_only: SortedSet<JobId>,
 }
 
 #[derive(Debug)]
 struct Lookup {
     deadline: Time,
-    unanswered: BTreeSet<NodeId>,
-    found: BTreeMap<JobId, ActiveRun>,
+    unanswered: SortedSet<NodeId>,
+    found: SortedMap<JobId, ActiveRun>,
     /// Trigger commands that wait for the result.
     triggers: Vec<RequestId>,
 }
@@ -68,14 +68,14 @@ impl RunLookups {
     fn begin(
         &mut self,
         job: JobId,
-        asked: BTreeSet<NodeId>,
+        asked: SortedSet<NodeId>,
         deadline: Time,
         trigger: Option<RequestId>,
     ) {
         let lookup = Lookup {
             deadline,
             unanswered: asked,
-            found: BTreeMap::new(),
+            found: SortedMap::new(),
             triggers: trigger.into_iter().collect(),
         };
         self.pending.insert(job, lookup);
@@ -172,7 +172,7 @@ impl Owner {
     }
 
     /// The times of the local runs of all versions of a schedule.
-    pub(super) fn run_times(&self, id: JobId, spec: &JobSpec) -> BTreeSet<u64> {
+    pub(super) fn run_times(&self, id: JobId, spec: &JobSpec) -> SortedSet<u64> {
         self.runs_of(Lineage::of(id, spec))
             .filter_map(|it| Some(it.spec.run_of?.planned))
             .collect()
@@ -223,7 +223,7 @@ impl Owner {
         let members = ctx.gossip.members().filter(|member| {
             member.node != ctx.me && member.state.is_live() && member.fixed.is_some()
         });
-        let unanswered: BTreeSet<NodeId> = members.map(|member| member.node).collect();
+        let unanswered: SortedSet<NodeId> = members.map(|member| member.node).collect();
         if unanswered.is_empty() {
             return false;
         }
@@ -310,7 +310,7 @@ impl Owner {
         };
         let finished = self.runs_of(schedule).filter(|job| job.state.is_over());
         let later = finished.filter(|job| job.submitted > run.submitted);
-        let times: BTreeSet<Time> = later.map(|job| job.submitted).collect();
+        let times: SortedSet<Time> = later.map(|job| job.submitted).collect();
         times.len() < RETAINED_RUNS
     }
 }
@@ -329,7 +329,7 @@ mod tests {
     fn a_lookup_is_complete_when_each_queried_node_has_answered() {
         let (mut lookups, job) = (RunLookups::default(), JobId(1));
         assert!(!lookups.join(job, None));
-        lookups.begin(job, BTreeSet::from([A, B]), at(2), None);
+        lookups.begin(job, SortedSet::from([A, B]), at(2), None);
         assert!(lookups.join(job, None));
         assert!(
             !lookups.on_answer(job, ME, vec![(JobId(7), None)]),

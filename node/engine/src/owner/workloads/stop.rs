@@ -1,8 +1,8 @@
 //! Stopping jobs and tasks on request.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
 use starling_wire::{Epoch, JobId, NodeId, TaskId};
 
@@ -199,7 +199,7 @@ impl Owner {
             // Its timer outlived it.
             return;
         };
-        let mut halts: BTreeMap<NodeId, Vec<(TaskId, Epoch)>> = BTreeMap::new();
+        let mut halts: SortedMap<NodeId, Vec<(TaskId, Epoch)>> = SortedMap::new();
         // Time until the next withdrawn task is due to be halted.
         let mut next = Duration::MAX;
         for (index, task) in (0..).zip(&job.tasks) {

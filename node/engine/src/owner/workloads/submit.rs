@@ -1,10 +1,10 @@
 //! Accepting a job.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rand::RngExt;
 use starling_placement::{Amounts, Miss, NodeFacts, Priority, could_ever};
+use starling_sorted::{Order as _, SortedSet};
 use starling_wire::declared::Version;
 use starling_wire::job::{MAX_SPEC_BYTES, Partition};
 use starling_wire::jobs::JobMessage;
@@ -127,7 +127,7 @@ impl Owner {
             (None, Some(grantors)) => check_grantors(grantors, &spec, ctx)?,
             (None, None) => self.first_owners(&spec, ctx),
         };
-        owners.sort_by_key(|node| *node != ctx.me);
+        owners.order_by_key(|node| *node != ctx.me);
         let calibration =
             choose_first_size(&self.jobs, &mut spec, ctx.gossip.date_at(ctx.now), ctx);
         let derived = self.derived_id(&spec, &owners, ctx);
@@ -157,7 +157,7 @@ impl Owner {
                 cluster_date(ctx).as_micros() / 1_000_000 / ctx.config.retention.as_secs().max(1)
             }
         };
-        let grantors: BTreeSet<_> = owners
+        let grantors: SortedSet<_> = owners
             .iter()
             .filter(|_| spec.partition == Partition::Stop)
             .collect();

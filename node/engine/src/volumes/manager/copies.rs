@@ -1,12 +1,12 @@
 //! The home copies each group of volumes: periodically while tasks run, and again after the last one has ended.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_gossip::Gossip;
 use starling_placement::Resources;
 use starling_placement::select::Purpose;
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_wire::{NodeId, StaticHash, Time, VolumeCopy, VolumePart};
 
 use super::{Manager, RETRY_DELAY};
@@ -42,7 +42,7 @@ impl Volumes {
     }
 
     /// The nodes with copies of a group, and the time of each node's oldest one; zero if a volume is missing there.
-    pub(super) fn holders(&self, volumes: &[String]) -> BTreeMap<NodeId, Time> {
+    pub(super) fn holders(&self, volumes: &[String]) -> SortedMap<NodeId, Time> {
         let copies = volumes.iter().flat_map(|name| self.copies_of(name));
         let oldest = |node: NodeId| {
             let taken = volumes.iter().map(|name| {
@@ -61,7 +61,7 @@ impl Volumes {
         is_final: bool,
         gossip: &Gossip,
         now: Time,
-    ) -> (BTreeSet<NodeId>, bool) {
+    ) -> (SortedSet<NodeId>, bool) {
         let date = gossip.date_at(now);
         let is_recent = |taken: Time| match taken > date {
             true => self
@@ -85,7 +85,7 @@ impl Volumes {
         );
         for tier in &mut tiers {
             // The same nodes each time.
-            tier.sort_by_cached_key(|node| {
+            tier.order_by_cached_key(|node| {
                 let rank = StaticHash::of(&[group.volumes[0].as_bytes(), &node.0].concat());
                 (
                     Reverse(holders.get(node).map(|taken| (*taken, *node))),
@@ -94,7 +94,7 @@ impl Volumes {
             });
         }
         let mut to = tiers.concat();
-        to.sort_by_key(|node| {
+        to.order_by_key(|node| {
             !holders.contains_key(node) && self.quorum.awaits(&group.volumes[0], node)
         });
         // Without a replacement, a draining holder would keep a copy that grows old, and that is promoted after its drain.
@@ -103,11 +103,11 @@ impl Volumes {
         to.extend(draining.map(|it| it.node));
         if to.is_empty() {
             to = nodes::holders_of_last_resort(group.need(), gossip);
-            to.sort_by_key(|node| (Reverse(holders.get(node)), *node));
+            to.order_by_key(|node| (Reverse(holders.get(node)), *node));
         }
         if hands_over {
             let homes = nodes::homes(group, gossip);
-            to.sort_by_key(|node| !homes.contains(node));
+            to.order_by_key(|node| !homes.contains(node));
         }
         // A holder that is briefly unreachable is not replaced before its copy is old.
         let awaited = holders.iter().filter(|(node, taken)| {
@@ -238,7 +238,7 @@ impl Manager<'_> {
     fn send_volumes(
         &mut self,
         volumes: Vec<String>,
-        (to, is_scheduled): (BTreeSet<NodeId>, bool),
+        (to, is_scheduled): (SortedSet<NodeId>, bool),
         users: &VolumeUsers,
     ) {
         let now = self.now;
@@ -268,7 +268,7 @@ impl Manager<'_> {
                 .copies
                 .next_taken(&volumes, self.gossip.date_at(now)),
             begun: now,
-            open: to.iter().map(|node| (*node, BTreeMap::new())).collect(),
+            open: to.iter().map(|node| (*node, SortedMap::new())).collect(),
             // The other copies stay until each target has two generations.
             replaces_others: is_scheduled && to.iter().all(|node| holders.contains_key(node)),
             to: to.clone(),

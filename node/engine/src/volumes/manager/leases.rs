@@ -1,11 +1,12 @@
 //! The home has its volumes confirmed by the other members: once after each start, because its disk may have gone back
 //! in time, and continuously as a lease while tasks use a volume that fails over.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_bytes::ByteBuf;
 use starling_gossip::{Member, MemberState};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::job::Partition;
 use starling_wire::jobs::JobMessage;
 use starling_wire::quorum::{HomeClaim, MAX_CLAIMS, QuorumMessage};
@@ -72,7 +73,7 @@ impl Manager<'_> {
         let mut before = std::mem::take(&mut self.volumes.quorum.confirmations);
         let panel = self.volumes.quorum.panel.clone();
         let voters = Voters::on(self.ctx.me, panel.as_ref(), self.ctx.members, self.gossip);
-        let mut requests: BTreeMap<NodeId, Vec<HomeClaim>> = BTreeMap::new();
+        let mut requests: SortedMap<NodeId, Vec<HomeClaim>> = SortedMap::new();
         for (name, rules) in volumes {
             let home = self.volumes.get(&name).cloned();
             let home = home.unwrap_or_else(|| VolumeHome {
@@ -132,8 +133,8 @@ impl Manager<'_> {
     }
 
     /// The copied volumes of this node and those that it is about to create. Also returns the volumes that tasks wait for.
-    fn volumes_to_confirm(&mut self) -> (BTreeMap<String, Rules>, BTreeSet<String>) {
-        let (mut volumes, mut starting) = (BTreeMap::new(), BTreeSet::new());
+    fn volumes_to_confirm(&mut self) -> (SortedMap<String, Rules>, BTreeSet<String>) {
+        let (mut volumes, mut starting) = (SortedMap::new(), BTreeSet::new());
         for (name, volume) in &self.volumes.local.all {
             if volume.record.term.is_some()
                 && (volume.record.is_leased || self.volumes.copies_of(name).next().is_some())
@@ -323,22 +324,22 @@ impl Manager<'_> {
         state: &mut Confirmations,
         voters: &Voters<'_>,
         is_used: bool,
-    ) -> BTreeSet<NodeId> {
+    ) -> SortedSet<NodeId> {
         if self
             .volumes
             .quorum
             .creator(name, state.term, self.now)
             .is_some()
         {
-            return BTreeSet::new();
+            return SortedSet::new();
         }
         let holders = self
             .volumes
             .copies_of(name)
             .filter_map(|it| self.gossip.member(&it.node));
         let members = voters.others.iter().copied().chain(holders);
-        let mut nodes: BTreeSet<_> = members.filter(Voters::can_ask).map(|it| it.node).collect();
-        let awaited = &nodes - &state.informed;
+        let mut nodes: SortedSet<_> = members.filter(Voters::can_ask).map(|it| it.node).collect();
+        let awaited: SortedSet<NodeId> = nodes.difference(&state.informed).copied().collect();
         let has_new = !awaited.is_subset(&std::mem::replace(&mut state.awaited, awaited.clone()));
 
         let renews = !state.lease.is_zero() && (is_used || state.is_fenced);
@@ -355,7 +356,7 @@ impl Manager<'_> {
                 .last_request
                 .is_some_and(|at| self.now.since(at) < interval)
         {
-            return BTreeSet::new();
+            return SortedSet::new();
         }
         state.last_request = Some(self.now);
         if renews {

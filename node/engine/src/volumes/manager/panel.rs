@@ -1,9 +1,9 @@
 //! In a large cluster, nodes do not agree on the list of members. Each home therefore names its voters, and replaces them
 //! one at a time. Half of a panel learn of a change before it counts, so every majority of that panel knows the next one.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use starling_sorted::{Order as _, SortedSet};
 use starling_wire::NodeId;
 use starling_wire::ids::rendezvous;
 use starling_wire::quorum::{PANEL_SIZE, Panel};
@@ -17,7 +17,7 @@ use crate::volumes::quorum::Voters;
 const VACANCY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Whether the `informed` members block every majority of the previous panel. The newest voter is the last one.
-pub(super) fn is_established(panel: &Panel, informed: &BTreeSet<NodeId>) -> bool {
+pub(super) fn is_established(panel: &Panel, informed: &SortedSet<NodeId>) -> bool {
     let earlier = panel.voters.iter().rev().skip(1);
     earlier.filter(|it| informed.contains(it)).count() >= panel.voters.len() / 2
 }
@@ -64,8 +64,9 @@ impl Manager<'_> {
                 Voters::can_ask(it) && gossip.has_route(&it.node) && !voters.contains(&it.node)
             });
             let mut nodes: Vec<_> = others.map(|it| it.node).collect();
-            nodes
-                .sort_by_cached_key(|it| (gossip.is_metered(it), rendezvous(me.head(), it.head())));
+            nodes.order_by_cached_key(|it| {
+                (gossip.is_metered(it), rendezvous(me.head(), it.head()))
+            });
             nodes.truncate(PANEL_SIZE);
             nodes
         };

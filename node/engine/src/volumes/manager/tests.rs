@@ -1,5 +1,4 @@
-use std::collections::BTreeMap;
-
+use starling_sorted::SortedMap;
 use starling_wire::quorum::QuorumMessage;
 use starling_wire::{Digest, VolumePart};
 
@@ -16,7 +15,7 @@ const PART: VolumePart = VolumePart {
     size: 10_000,
 };
 
-impl OwnedJobs for BTreeMap<JobId, Job> {
+impl OwnedJobs for SortedMap<JobId, Job> {
     fn records(&self) -> Values<'_, JobId, Job> {
         self.values()
     }
@@ -39,7 +38,7 @@ fn step_at(
         gossip: &node.gossip,
         volumes: &mut node.volumes,
         host: &mut Host::default(),
-        owner: &mut BTreeMap::new(),
+        owner: &mut SortedMap::new(),
         ctx: context!(node, now, &mut node.fx, ()),
         touched: &mut false,
     };

@@ -1,9 +1,9 @@
 //! A member confirms the homes of volumes, and votes on replacing them. The next home collects those votes.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_gossip::Member;
+use starling_sorted::SortedMap;
 use starling_wire::jobs::JobMessage;
 use starling_wire::quorum::{
     HomeClaim, MAX_CLAIMS, MAX_USAGE_BYTES, PANEL_SIZE, Panel, QuorumMessage,
@@ -206,7 +206,7 @@ impl Manager<'_> {
             .filter(|it| it.home == *home && now < it.expires);
         let mut poll = poll.unwrap_or_else(|| Poll {
             home: home.clone(),
-            votes: BTreeMap::new(),
+            votes: SortedMap::new(),
             panel: None,
             next_request: now,
             expires: now + POLL_TTL,

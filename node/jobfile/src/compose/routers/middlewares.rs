@@ -1,8 +1,7 @@
 //! Converts Traefik middlewares to the options of a route.
 
-use std::collections::BTreeMap;
-
 use starling_api::RouteRequest;
+use starling_sorted::SortedMap;
 
 use super::{Settings, is_true, list, local_name};
 use crate::budget::{Budget, size};
@@ -31,7 +30,7 @@ const RESPONSE_HEADERS: [(&str, &str, Option<&str>); 9] = [
 ];
 
 /// The middlewares of a file. `None` if services define one differently.
-pub(super) type Definitions = BTreeMap<String, Option<Settings>>;
+pub(super) type Definitions = SortedMap<String, Option<Settings>>;
 
 /// Applies a router's middlewares to `route`. Returns a problem for each that is not honoured.
 pub(super) fn apply(

@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
+use starling_sorted::SortedSet;
 
 use super::super::keys::{DESCRIPTIVE, IGNORED};
 use super::*;
@@ -153,7 +154,7 @@ fn outcome(directory: &Path, samples: &[Sample]) -> Result<String, String> {
     Ok(format!("{:?}", (parsed.jobs, parsed.off)))
 }
 
-fn harmless() -> BTreeSet<&'static str> {
+fn harmless() -> SortedSet<&'static str> {
     IGNORED
         .iter()
         .map(|(key, _)| *key)
@@ -169,8 +170,8 @@ fn exactly_the_harmless_keys_have_no_effect() {
         outcome(directory.path(), std::slice::from_ref(sample)).is_ok_and(|after| after == before)
     };
     let dropped: Vec<_> = samples().into_iter().filter(has_no_effect).collect();
-    let dropped: BTreeSet<_> = dropped.iter().map(|it| it.path.as_str()).collect();
-    assert_eq!(Vec::from_iter(&dropped ^ &harmless()), [""; 0]);
+    let dropped: SortedSet<_> = dropped.iter().map(|it| it.path.as_str()).collect();
+    assert_eq!(dropped, harmless());
 }
 
 #[test]
@@ -184,7 +185,7 @@ fn the_manual_lists_the_harmless_keys() {
         .lines()
         .filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
     let listed = rows.flat_map(|keys| keys.split('`').skip(1).step_by(2));
-    assert_eq!(listed.collect::<BTreeSet<_>>(), harmless());
+    assert_eq!(listed.collect::<SortedSet<_>>(), harmless());
 }
 
 proptest! {

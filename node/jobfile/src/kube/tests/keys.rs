@@ -1,10 +1,10 @@
 //! Shows that every key of a manifest is used, refused, or documented as harmless.
 
-use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use proptest::prelude::*;
 use serde_json::{Value as Json, json};
+use starling_sorted::SortedSet;
 
 use super::super::harmless::{self, ends_with};
 use super::{SHOP, read};
@@ -12,11 +12,11 @@ use crate::compose::yaml::{self, Node, Value};
 
 const MANUAL: &str = include_str!("../../../../../docs/reference/kubernetes.md");
 
-static KINDS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| documented("Kinds"));
-static KEYS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| documented("Keys"));
+static KINDS: LazyLock<SortedSet<&str>> = LazyLock::new(|| documented("Kinds"));
+static KEYS: LazyLock<SortedSet<&str>> = LazyLock::new(|| documented("Keys"));
 
 /// Returns the code spans of a section below "Harmless keys", except those in the reasons of a table.
-fn documented(title: &str) -> BTreeSet<&'static str> {
+fn documented(title: &str) -> SortedSet<&'static str> {
     let mut sections = MANUAL.split("\n### ");
     let section = sections.find(|it| it.starts_with(title)).unwrap();
     let lines = section
@@ -29,7 +29,7 @@ fn documented(title: &str) -> BTreeSet<&'static str> {
 
 #[test]
 fn the_manual_lists_exactly_the_harmless_entries() {
-    let words = |lists: Vec<&'static str>| -> BTreeSet<_> {
+    let words = |lists: Vec<&'static str>| -> SortedSet<_> {
         lists.iter().flat_map(|it| it.split(' ')).collect()
     };
     assert_eq!(

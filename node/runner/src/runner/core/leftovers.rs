@@ -2,10 +2,11 @@
 //! daemonized. The runner is their subreaper: an orphaned process becomes its child, and its mark identifies its task.
 //! After a main process exits, all its descendants are therefore below such orphans.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use starling_sorted::{SortedMap, SortedSet};
 
 use super::tasks::{Entry, Running};
 use crate::procfs::{self, Tree};
@@ -25,7 +26,7 @@ pub(super) struct Leftovers {
     /// cannot be reused.
     orphans: HashMap<u32, Option<u64>>,
     /// Tasks whose main process has exited while others may remain. The flag is set once the kill timeout has started.
-    closing: BTreeMap<Key, bool>,
+    closing: SortedMap<Key, bool>,
     /// Tasks whose stop signal has yet to be forwarded.
     stopping: Vec<Key>,
     /// Whether a rescan is needed.
@@ -95,7 +96,7 @@ impl Runner {
         if !std::mem::take(&mut self.leftovers.due) || self.leftovers.closing.is_empty() {
             return;
         }
-        let mut left = BTreeSet::new();
+        let mut left = SortedSet::new();
         for _ in 0..ROUNDS {
             let is_new = self.find_orphans();
             left = self.kill_orphans();
@@ -115,13 +116,13 @@ impl Runner {
     }
 
     /// Kills the orphans of exited tasks, except during a grace period. Returns the tasks that have orphans.
-    fn kill_orphans(&self) -> BTreeSet<Key> {
+    fn kill_orphans(&self) -> SortedSet<Key> {
         let keys = self.leftovers.closing.keys();
         let by_mark: HashMap<u64, (Key, bool)> = keys
             .filter_map(|key| Some((*key, self.running(*key)?)))
             .map(|(key, running)| (running.mark, (key, running.is_spared())))
             .collect();
-        let mut left = BTreeSet::new();
+        let mut left = SortedSet::new();
         for (orphan, mark) in &self.leftovers.orphans {
             let Some((key, is_spared)) = mark.and_then(|mark| by_mark.get(&mark)) else {
                 continue;
@@ -140,7 +141,7 @@ impl Runner {
             let running = self.running(key)?;
             let main = running.pid.as_raw_pid().unsigned_abs();
             let below = running.ended.is_none().then(|| Tree::of(main));
-            let below: BTreeSet<u32> = below.into_iter().flatten().collect();
+            let below: SortedSet<u32> = below.into_iter().flatten().collect();
             Some((main, running.mark, below))
         };
         // Collect descendants before orphans, so that a process that is orphaned in between is still found.

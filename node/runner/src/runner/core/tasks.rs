@@ -1,10 +1,10 @@
 //! The runner's state of each task.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitStatus, kill_process_group};
 use serde::{Deserialize, Serialize};
+use starling_sorted::SortedMap;
 use starling_wire::Outcome;
 
 use super::progress::ProgressPipe;
@@ -96,7 +96,7 @@ impl Ending {
 pub(super) fn records<'a>(
     mark: &str,
     boot: &str,
-    tasks: &'a BTreeMap<Key, Entry>,
+    tasks: &'a SortedMap<Key, Entry>,
 ) -> impl Iterator<Item = Record> + 'a {
     let head = Record::Runner {
         mark: mark.to_owned(),

@@ -2,9 +2,9 @@
 //! starts in the runner's group and moves to its own after [`WEIGH_INTERVAL`]. Nothing moves while all tasks have the
 //! default request and no limits. A task that may be resized has its group from the start.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use starling_sorted::SortedMap;
 use starling_wire::job::DEFAULT_CPU;
 
 use super::tasks::Entry;
@@ -84,7 +84,7 @@ impl Runner {
             return;
         }
         self.schedule_weighing(now);
-        let mut moves = BTreeMap::new();
+        let mut moves = SortedMap::new();
         for (key, weight) in due {
             let limits = Limits {
                 weight,

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use starling_sorted::Order as _;
+
 use super::{
     Make, Policy, central, choices, dodoor, greedy, jiq, late, prequal, sampled, stale, tarcil,
 };
@@ -132,7 +134,7 @@ pub fn parse(name: &str) -> Result<PolicyName, String> {
         return Ok(PolicyName(at));
     }
     let mut known: Vec<&str> = NAMES.iter().map(|(known, _)| *known).collect();
-    known.sort_by_key(|known| strsim::levenshtein(name, known));
+    known.order_by_key(|known| strsim::levenshtein(name, known));
     Err(format!(
         "unknown policy {name:?}; available: {}",
         known.join(", ")

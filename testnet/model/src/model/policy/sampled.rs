@@ -3,6 +3,8 @@
 
 use std::ops::Range;
 
+use starling_sorted::Order as _;
+
 use super::Policy;
 use super::choices::least;
 use crate::model::rng::below;
@@ -83,7 +85,7 @@ impl Policy for Batch {
         for at in (1..self.sorted.len()).rev() {
             self.sorted.swap(at, below(&mut world.rng, at + 1));
         }
-        self.sorted.sort_by(|a, b| a.load.total_cmp(&b.load));
+        self.sorted.order_by(|a, b| a.load.total_cmp(&b.load));
         for (task, answer) in tasks.clone().zip(self.sorted.iter().cycle()) {
             world.claim(task, answer.machine);
         }

@@ -17,6 +17,7 @@ use crate::model::net::nanos;
 use crate::model::rng::below;
 use crate::model::world::{Answer, ENTRY, MESSAGE, World};
 use starling_placement::Resources;
+use starling_sorted::Order as _;
 
 /// Initial quality target.
 const QUALITY: f64 = 0.9;
@@ -99,7 +100,7 @@ impl Tarcil {
                 estimates.relative(class, *platform, residents.iter().copied())
             };
             let mut qualities: Vec<f64> = copy.iter().map(quality).collect();
-            qualities.sort_by(f64::total_cmp);
+            qualities.order_by(f64::total_cmp);
             qualities
         })
     }

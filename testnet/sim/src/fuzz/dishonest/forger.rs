@@ -1,7 +1,6 @@
 //! The messages of a dishonest worker. It overhears all traffic and knows every job's record, but signs only with its own
 //! key and with keys that it invents.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rand::RngExt;
@@ -9,6 +8,7 @@ use rand::seq::{IndexedRandom, IteratorRandom};
 use rand_chacha::ChaCha12Rng;
 use starling_engine::Job;
 use starling_placement::NodeLoad;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::gossip::{Claim, GossipMessage, Rumour};
 use starling_wire::jobs::{JobMessage, Phase, Report};
 use starling_wire::proofs::{Delegation, Fingerprint, JobProof, Proven};
@@ -63,20 +63,20 @@ impl Lie {
 pub(super) struct Overheard {
     liar: NodeId,
     /// Recent messages and their receivers, by the variant's tag.
-    messages: BTreeMap<[u8; 6], Vec<(NodeId, Message)>>,
+    messages: SortedMap<[u8; 6], Vec<(NodeId, Message)>>,
     /// The latest proof of each job, and whether the liar was its receiver.
-    proofs: BTreeMap<(JobId, bool), JobProof>,
+    proofs: SortedMap<(JobId, bool), JobProof>,
     /// The jobs of which the liar was sent a claim.
-    pub(super) claimed: BTreeSet<JobId>,
+    pub(super) claimed: SortedSet<JobId>,
 }
 
 impl Overheard {
     pub(super) const fn new(liar: NodeId) -> Self {
         Self {
             liar,
-            messages: BTreeMap::new(),
-            proofs: BTreeMap::new(),
-            claimed: BTreeSet::new(),
+            messages: SortedMap::new(),
+            proofs: SortedMap::new(),
+            claimed: SortedSet::new(),
         }
     }
 

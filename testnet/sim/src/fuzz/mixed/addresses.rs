@@ -1,7 +1,7 @@
 //! The oracle for floating addresses.
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::collections::{BTreeMap, BTreeSet};
+use starling_sorted::{SortedMap, SortedSet};
 
 use starling_placement::subnet::can_hold;
 use starling_wire::NodeId;
@@ -22,11 +22,11 @@ pub(super) fn of_job(number: u32) -> IpAddr {
 }
 
 /// For each address with wrong holders, its candidates and the number of checks since they changed.
-pub(super) type Unsettled = BTreeMap<IpAddr, (BTreeSet<NodeId>, u32)>;
+pub(super) type Unsettled = SortedMap<IpAddr, (SortedSet<NodeId>, u32)>;
 
 impl Run<'_> {
     /// The machines that could serve an address.
-    fn address_candidates(&self, address: IpAddr) -> BTreeSet<NodeId> {
+    fn address_candidates(&self, address: IpAddr) -> SortedSet<NodeId> {
         let machines = self
             .world
             .live()

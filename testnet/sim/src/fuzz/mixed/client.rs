@@ -6,6 +6,7 @@ use starling_engine::declared::{Change, Edit, name_of};
 use starling_engine::{
     BatchCommand, Command, CommandError, Job, JobState, Reply, RequestId, Target,
 };
+use starling_sorted::SortedSet;
 use starling_wire::{JobId, JobSpec, NodeId};
 
 use super::features::{Kind, Set};
@@ -25,7 +26,7 @@ pub(super) struct Submitted {
     /// The fewest disks on which a version was acknowledged.
     pub(super) disks: usize,
     /// Every count that was requested.
-    pub(super) counts: BTreeSet<u32>,
+    pub(super) counts: SortedSet<u32>,
     /// The last count that was requested.
     pub(super) count: u32,
     /// The verbs of the commands that were sent for it.
@@ -397,7 +398,7 @@ impl<'a> Run<'a> {
             .values()
             .filter(|job| job.spec.batch.keep_alive_ms.is_some());
         // A driver whose submit got no response finds its job again.
-        let ids: BTreeSet<JobId> = driven
+        let ids: SortedSet<JobId> = driven
             .flat_map(|job| self.records(job.number))
             .map(|(_, job)| job.id)
             .collect();

@@ -1,11 +1,11 @@
 //! The end of every run: all faults end, the cluster must settle, and stopping all jobs must leave nothing behind.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_engine::declared::Change;
 use starling_engine::{Command, Engine, Input, JobState, Target, TaskState};
 use starling_placement::Amounts;
+use starling_sorted::SortedSet;
 
 use super::job;
 use super::run::{Failure, Run, Verdict};
@@ -71,7 +71,7 @@ impl Run<'_> {
                 .values()
                 .filter(|it| it.spec.is_declarable())
                 .map(|it| &it.spec.project)
-                .collect::<BTreeSet<_>>()
+                .collect::<SortedSet<_>>()
             {
                 self.world.declare(*node, Change::Down(project.clone()));
             }
@@ -134,7 +134,7 @@ impl Run<'_> {
                     .processes()
                     .any(|task| task.2.spec.volumes.contains(&it.volume))
         });
-        let names: BTreeSet<_> = lost.map(|it| it.volume.clone()).collect();
+        let names: SortedSet<_> = lost.map(|it| it.volume.clone()).collect();
         let entry = self
             .entry_from(0)
             .or_else(|| self.world.live().next().map(|it| it.node));

@@ -1,8 +1,7 @@
 //! Whether a task could start, judged from the machines' real processes and disks, without the scheduler's code.
 
-use std::collections::BTreeSet;
-
 use starling_placement::items;
+use starling_sorted::SortedSet;
 use starling_wire::job::Partition;
 use starling_wire::{JobSpec, Restart};
 
@@ -55,7 +54,7 @@ fn vacancies(machine: &Machine, spec: &JobSpec) -> u32 {
         .saturating_sub(services().map(|it| it.size.cpu).sum());
     let mut tasks = free / spec.cpu_limit.unwrap_or(spec.need.cpu);
     if !spec.sharing.resources.is_empty() {
-        let used: BTreeSet<_> = services()
+        let used: SortedSet<_> = services()
             .filter_map(|it| it.spec.env.get(&items::variable("gpu")))
             .collect();
         tasks = tasks.min(2_u32.saturating_sub(used.len() as u32));

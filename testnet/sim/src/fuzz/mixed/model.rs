@@ -1,10 +1,10 @@
 //! Predicts a job's final state from the times of the user's commands and their replies. It knows nothing of stamps,
 //! tables or owners.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_engine::RequestId;
+use starling_sorted::SortedSet;
 use starling_wire::{NodeId, Time};
 
 use super::client::Submitted;
@@ -63,7 +63,7 @@ impl Run<'_> {
     }
 
     /// The values that a field may have at the end. A job without a certain command need not run.
-    pub(super) fn predicted(&self, job: &Submitted, field: Field) -> BTreeSet<u32> {
+    pub(super) fn predicted(&self, job: &Submitted, field: Field) -> SortedSet<u32> {
         let (wishes, is_certain) = self.last_wishes(job, field);
         wishes
             .iter()

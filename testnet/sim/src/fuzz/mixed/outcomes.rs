@@ -1,11 +1,11 @@
 //! The oracles that compare each job with the user's commands, once the faults have ended.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use starling_engine::declared::name_of;
 use starling_engine::{EventKind, Job, TaskState};
+use starling_sorted::SortedSet;
 use starling_wire::job::Reconcile;
 use starling_wire::{JobId, Restart};
 
@@ -94,7 +94,7 @@ impl Run<'_> {
         if tasks.iter().any(|task| task.job != tasks[0].job) {
             return Verdict::Violated("runs in several versions".to_owned());
         }
-        if tasks.iter().collect::<BTreeSet<_>>().len() < tasks.len() {
+        if tasks.iter().collect::<SortedSet<_>>().len() < tasks.len() {
             return Verdict::Violated("runs a task twice".to_owned());
         }
         let mut counts = job.counts.clone();
@@ -117,7 +117,7 @@ impl Run<'_> {
         self.compare_count(job, &counts)
     }
 
-    fn compare_count(&self, job: &Submitted, counts: &BTreeSet<u32>) -> Verdict {
+    fn compare_count(&self, job: &Submitted, counts: &SortedSet<u32>) -> Verdict {
         let running = self.processes_of(job).count() as u32;
 
         let problem = format!("has {running} replicas instead of {counts:?}");
@@ -225,7 +225,7 @@ impl Run<'_> {
             .map(|it| it.1)
             .filter(|it| it.spec.run_of.is_none() && !it.state.is_over());
         let (active, runs) = (
-            active.map(|it| it.id).collect::<BTreeSet<_>>().len() as u32,
+            active.map(|it| it.id).collect::<SortedSet<_>>().len() as u32,
             self.predicted(job, Field::Runs),
         );
         if job.commands.contains("stop") && !job.spec.is_declarable() {
@@ -313,7 +313,7 @@ impl Run<'_> {
                 false => Verdict::Violated("has finished without an announcement".to_owned()),
             };
         };
-        if nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len() {
+        if nodes.iter().collect::<SortedSet<_>>().len() == nodes.len() {
             Verdict::Holds
         } else if job.spec.env.contains_key(FLAKY) || job.spec.sharing.gang {
             Verdict::Excused("it may have been reopened")

@@ -1,9 +1,10 @@
 //! The coverage of a campaign: the features that were active together, and the work of each oracle.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Serialize, Serializer};
+use starling_sorted::SortedMap;
 
 use super::features::{FEATURES, Set};
 use crate::sim::Verdicts;
@@ -15,7 +16,7 @@ const MAX_NAMED: usize = 12;
 pub(in crate::fuzz) struct Report {
     /// For each feature, those that were active in the same second.
     #[serde(rename = "missing_pairs", serialize_with = "serialize_missing")]
-    together: BTreeMap<usize, Set>,
+    together: SortedMap<usize, Set>,
     pub(super) oracles: Verdicts,
 }
 
@@ -23,7 +24,7 @@ fn all_pairs() -> impl Iterator<Item = (usize, usize)> {
     (0..FEATURES.len()).flat_map(|b| (0..b).map(move |a| (a, b)))
 }
 
-fn missing(together: &BTreeMap<usize, Set>) -> BTreeSet<String> {
+fn missing(together: &SortedMap<usize, Set>) -> BTreeSet<String> {
     let pairs = all_pairs().filter(|(a, b)| together.get(a).is_none_or(|set| set & (1 << b) == 0));
     pairs
         .map(|(a, b)| format!("{}+{}", FEATURES[a].name(), FEATURES[b].name()))
@@ -31,7 +32,7 @@ fn missing(together: &BTreeMap<usize, Set>) -> BTreeSet<String> {
 }
 
 fn serialize_missing<S: Serializer>(
-    together: &BTreeMap<usize, Set>,
+    together: &SortedMap<usize, Set>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
     missing(together).serialize(serializer)

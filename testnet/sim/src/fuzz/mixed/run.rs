@@ -1,10 +1,10 @@
 //! Plays a plan.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 use starling_engine::RequestId;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{NodeId, Time};
 
 use super::client::Submitted;
@@ -61,17 +61,17 @@ pub(super) struct Run<'a> {
     pub(super) plan: &'a Plan,
     pub(super) world: World,
     pub(super) cluster: Cluster,
-    pub(super) jobs: BTreeMap<u32, Submitted>,
+    pub(super) jobs: SortedMap<u32, Submitted>,
     /// The commands that have no reply yet.
-    pub(super) requests: BTreeMap<RequestId, &'a Step>,
-    pub(super) backups: BTreeMap<NodeId, Backup>,
+    pub(super) requests: SortedMap<RequestId, &'a Step>,
+    pub(super) backups: SortedMap<NodeId, Backup>,
     /// The machines that never return.
-    pub(super) destroyed: BTreeSet<NodeId>,
+    pub(super) destroyed: SortedSet<NodeId>,
     /// The machines that have lost data, including those that were restored.
     pub(super) erased: Vec<NodeId>,
     /// The admins that were demoted, and whether each is promoted again when the faults end.
-    pub(super) demoted: BTreeMap<NodeId, bool>,
-    pub(super) expelled: BTreeSet<NodeId>,
+    pub(super) demoted: SortedMap<NodeId, bool>,
+    pub(super) expelled: SortedSet<NodeId>,
     pub(super) history: History,
     /// `None` until the faults have ended.
     pub(super) unsettled: Option<super::addresses::Unsettled>,
@@ -97,13 +97,13 @@ impl Plan {
             plan: self,
             world,
             cluster,
-            jobs: BTreeMap::new(),
-            requests: BTreeMap::new(),
-            backups: BTreeMap::new(),
-            destroyed: BTreeSet::new(),
+            jobs: SortedMap::new(),
+            requests: SortedMap::new(),
+            backups: SortedMap::new(),
+            destroyed: SortedSet::new(),
             erased: Vec::new(),
-            demoted: BTreeMap::new(),
-            expelled: BTreeSet::new(),
+            demoted: SortedMap::new(),
+            expelled: SortedSet::new(),
             history: History::default(),
             unsettled: None,
             first_fault: None,

@@ -1,9 +1,9 @@
 //! The oracles that must hold at all times. The world checks further invariants after each event.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_engine::{Event, EventKind, RequestId, TaskState};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::job::Partition;
 use starling_wire::{JobId, JobSpec, NodeId, Restart, TaskId, Time};
 
@@ -26,34 +26,34 @@ pub(super) struct History {
     events: usize,
     starts: usize,
     /// The last start of each of the plan's jobs.
-    pub(super) started: BTreeMap<u32, Time>,
+    pub(super) started: SortedMap<u32, Time>,
     /// The version of that start.
-    pub(super) versions: BTreeMap<u32, u32>,
+    pub(super) versions: SortedMap<u32, u32>,
     /// The plan's job and the definition of each update.
-    updates: BTreeMap<JobId, (u32, u32)>,
+    updates: SortedMap<JobId, (u32, u32)>,
     /// The commands that may stop all jobs of a project.
-    pub(super) project_stops: BTreeSet<RequestId>,
+    pub(super) project_stops: SortedSet<RequestId>,
     /// The updates that the user has promoted.
-    pub(super) promoted: BTreeSet<JobId>,
+    pub(super) promoted: SortedSet<JobId>,
     /// The requests that cancel an update.
-    pub(super) cancellations: BTreeSet<RequestId>,
+    pub(super) cancellations: SortedSet<RequestId>,
     /// The nodes that announced the end of each job.
-    pub(super) announced: BTreeMap<JobId, Vec<NodeId>>,
+    pub(super) announced: SortedMap<JobId, Vec<NodeId>>,
     /// The jobs that an owner has shown as finished.
-    pub(super) finished: BTreeSet<JobId>,
+    pub(super) finished: SortedSet<JobId>,
     /// The highest term of each job that each generation of a daemon has known.
-    terms: BTreeMap<(NodeId, u32, JobId), u32>,
+    terms: SortedMap<(NodeId, u32, JobId), u32>,
     /// Since when each node has been partitioned from most machines.
-    minorities: BTreeMap<NodeId, Time>,
+    minorities: SortedMap<NodeId, Time>,
     /// When each node last had no other running machine to ask.
-    alone: BTreeMap<NodeId, Time>,
+    alone: SortedMap<NodeId, Time>,
     /// When each node last knew fewer than three members, or a running one as removed. An entry ends when the daemon
     /// has had the time to stop a writer that began before.
-    overruled: BTreeMap<NodeId, Time>,
+    overruled: SortedMap<NodeId, Time>,
     /// The times of the writes to each volume before the first fault.
-    writes: BTreeMap<String, BTreeSet<Time>>,
+    writes: SortedMap<String, SortedSet<Time>>,
     /// Restored volumes of which another machine had a newer copy, with the time of their last write.
-    outdated: BTreeMap<(NodeId, String), Time>,
+    outdated: SortedMap<(NodeId, String), Time>,
 }
 
 /// No machine runs a job that does not allow it, and no worker stores one. [`Run::dismissal`] judges the records of a

@@ -1,6 +1,5 @@
 //! The measurements that drivers and ingresses give to their engines.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_engine::sizing::{
@@ -8,6 +7,7 @@ use starling_engine::sizing::{
 };
 use starling_engine::{Command, CpuTime, Input, TaskEvent};
 use starling_placement::Priority;
+use starling_sorted::SortedMap;
 use starling_wire::jobs::Progress;
 use starling_wire::{Epoch, TaskId};
 
@@ -98,7 +98,7 @@ impl World {
         {
             self.loads.hosts[instance.placement.0 as usize].is_noisy |= instance.weight != Some(0);
         }
-        let mut readings: BTreeMap<u32, Readings> = BTreeMap::new();
+        let mut readings: SortedMap<u32, Readings> = SortedMap::new();
         for index in 0..self.loads.list.len() {
             self.run_load(index);
             let load = &mut self.loads.list[index];

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use starling_sorted::SortedSet;
 use starling_wire::update::Order;
 use starling_wire::{Readiness, SetMember, Update};
 
@@ -40,7 +41,7 @@ fn members(version: &str) -> Vec<JobSpec> {
 }
 
 /// The name, version and node of each task that its host considers ready.
-fn serving(world: &World) -> BTreeSet<(String, String, NodeId)> {
+fn serving(world: &World) -> SortedSet<(String, String, NodeId)> {
     let of_machine = world.machines.iter().flat_map(|machine| {
         let held = world
             .engine(machine.node)
@@ -97,7 +98,7 @@ fn members_are_spread_although_one_node_has_the_most_room() {
         apply(&mut world, nodes[0], &[other]);
         apply(&mut world, nodes[1], &members("1"));
         world.run_for(20 * SECOND);
-        let hosts: BTreeSet<NodeId> = serving(&world).into_iter().map(|it| it.2).collect();
+        let hosts: SortedSet<NodeId> = serving(&world).into_iter().map(|it| it.2).collect();
         assert_eq!(hosts.len(), 3, "seed {seed}");
     }
 }
@@ -113,7 +114,7 @@ fn members_are_updated_one_at_a_time_from_the_highest() {
             "seed {seed}"
         );
         assert_eq!(versions(&world), ["2"; 3], "seed {seed}");
-        let hosts: BTreeSet<NodeId> = serving(&world).into_iter().map(|it| it.2).collect();
+        let hosts: SortedSet<NodeId> = serving(&world).into_iter().map(|it| it.2).collect();
         assert_eq!(hosts.len(), 3, "seed {seed}");
     }
 }
@@ -147,7 +148,7 @@ fn the_drains_of_two_nodes_take_one_member_down_at_a_time() {
             );
         }
         assert!(watch(&mut world, 90).0 >= 2, "seed {seed}");
-        let hosts: BTreeSet<NodeId> = serving(&world).into_iter().map(|it| it.2).collect();
+        let hosts: SortedSet<NodeId> = serving(&world).into_iter().map(|it| it.2).collect();
         assert!(
             hosts.len() == 3 && drained.iter().all(|it| !hosts.contains(it)),
             "seed {seed}"

@@ -1,10 +1,10 @@
 //! Gangs. The simulator checks in every run that no member starts before all are locked.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use starling_engine::JobState;
+use starling_sorted::SortedSet;
 use starling_wire::Message;
 
 use super::*;
@@ -36,7 +36,7 @@ fn gangs_that_each_need_most_of_the_cluster_run_one_after_another() {
             );
         }
         world.run_for(35 * SECOND);
-        let jobs: BTreeSet<JobId> = world.starts.keys().map(|task| task.job).collect();
+        let jobs: SortedSet<JobId> = world.starts.keys().map(|task| task.job).collect();
         assert_eq!(jobs.len(), 3);
         for job in jobs {
             let starts = world

@@ -1,9 +1,8 @@
 //! Canaries and waves.
 
-use std::collections::BTreeSet;
-
 use starling_sim::load::{App, Workload};
 use starling_sim::sim::{BROKEN, Options};
+use starling_sorted::SortedSet;
 use starling_wire::update_options::{PROMOTION_WAIT, UpdateOptions};
 
 use super::*;
@@ -104,7 +103,7 @@ fn promote(world: &mut World, job: JobId) -> Result<Reply, CommandError> {
 }
 
 /// The nodes on which a job has ever started a task.
-fn reached(world: &World, job: JobId) -> BTreeSet<NodeId> {
+fn reached(world: &World, job: JobId) -> SortedSet<NodeId> {
     world
         .starts
         .iter()

@@ -7,6 +7,7 @@ use starling_backup::manifest::{Job, Manifest, Volume};
 use starling_engine::Engine;
 use starling_engine::declared::name_of;
 use starling_http::Backend as _;
+use starling_sorted::SortedSet;
 use starling_spec::after::Condition;
 use starling_views::views;
 use starling_wire::NodeId;
@@ -240,7 +241,7 @@ impl Restore<'_> {
                     .iter()
                     .any(|it| it.starts_with(&format!("volume {name}:")))
         });
-        for name in BTreeSet::from_iter(lost.map(str::to_owned)) {
+        for name in SortedSet::from_iter(lost.map(str::to_owned)) {
             self.skip_users_of(&name);
         }
         Ok(())
@@ -249,7 +250,7 @@ impl Restore<'_> {
     /// A restored service does not wait for a job that runs once, such as a migration.
     fn check_finished_steps(&mut self) {
         let succeeded =
-            BTreeSet::from_iter(self.manifest.succeeded.iter().map(|it| name_of(&it.0)));
+            SortedSet::from_iter(self.manifest.succeeded.iter().map(|it| name_of(&it.0)));
         let unrecorded = |job: &Job| {
             let steps = job
                 .spec
@@ -279,7 +280,7 @@ impl Restore<'_> {
                 .into_iter()
                 .map(|it| format!("{}/{it}", job.spec.0.project))
         });
-        self.result.notes.extend(BTreeSet::from_iter(all).iter().map(|it| {
+        self.result.notes.extend(SortedSet::from_iter(all).iter().map(|it| {
             format!("the backup has no result of {it}, which had expired or failed, so the next `apply` of its file runs it again")
         }));
     }
@@ -361,8 +362,8 @@ impl Restore<'_> {
             .map(|it| &it.spec.0)
             .filter(|it| it.binding_volumes().next().is_none());
         let local =
-            BTreeSet::from_iter(unbound.flat_map(|it| it.kept_volumes()).map(str::to_owned));
-        let (mut unplaced, mut has_node) = (Vec::new(), BTreeSet::new());
+            SortedSet::from_iter(unbound.flat_map(|it| it.kept_volumes()).map(str::to_owned));
+        let (mut unplaced, mut has_node) = (Vec::new(), SortedSet::new());
         for mut volume in std::mem::take(&mut self.manifest.volumes) {
             // A job that names its node would not follow a home elsewhere, and would start with an empty volume.
             let becomes_home = volume.has_home

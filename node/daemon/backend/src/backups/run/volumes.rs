@@ -7,6 +7,7 @@ use starling_api::{ApiError, NodeState, VolumeKind, codes};
 use starling_backup::manifest::{Archive, Volume};
 use starling_backup::retention::Part;
 use starling_peer::backup::Piece;
+use starling_sorted::{Order as _, SortedSet};
 use starling_wire::NodeId;
 
 use super::{Run, Saved};
@@ -71,12 +72,12 @@ impl Run<'_> {
             });
         }
         let specs = || self.manifest.jobs.iter().map(|it| &it.spec.0);
-        let local = BTreeSet::from_iter(
+        let local = SortedSet::from_iter(
             specs()
                 .filter(|it| it.binding_volumes().next().is_none())
                 .flat_map(|it| it.kept_volumes()),
         );
-        let mut responding = BTreeSet::new();
+        let mut responding = SortedSet::new();
         for (node, inventory) in nodes {
             let node_name = self.cluster.node_label(*node).await;
             for name in &inventory.homes {
@@ -150,7 +151,7 @@ impl Run<'_> {
                     .iter()
                     .any(|it| it.name == *name && it.node.id == node.id)
             });
-            for name in BTreeSet::from_iter(names) {
+            for name in SortedSet::from_iter(names) {
                 let problem = problem.clone();
                 sources.push(Source {
                     name: name.to_owned(),
@@ -186,7 +187,7 @@ impl Run<'_> {
         }
         sources
             .retain(|source| !specs().any(|it| it.volumes_without_backup().contains(&source.name)));
-        let (used, needed): (BTreeSet<_>, BTreeSet<_>) = (
+        let (used, needed): (SortedSet<_>, SortedSet<_>) = (
             specs().flat_map(|it| it.named_volumes()).collect(),
             specs().flat_map(|it| it.kept_volumes()).collect(),
         );
@@ -200,7 +201,7 @@ impl Run<'_> {
 
     pub(super) async fn save_volumes(&mut self, nodes: &Inventories) -> Result<(), ApiError> {
         let (mut sources, groups) = self.sources(nodes).await?;
-        sources.sort_by_key(|it| it.node);
+        sources.order_by_key(|it| it.node);
         for group in groups {
             let members = Vec::from_iter(sources.iter().filter(|it| group.contains(&it.name)));
             for on_node in members.chunk_by(|a, b| a.node == b.node) {

@@ -1,10 +1,10 @@
 //! The end of a round: tasks are claimed, and the rest are tried elsewhere or blocked.
 
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
 use starling_placement::{Decision, share};
+use starling_sorted::map::Entry;
 use starling_wire::NodeId;
 
 use super::{MAX_HOST_PROBES, ROUND_TASKS, Round, answers};

@@ -1,10 +1,10 @@
 //! Moves of replicas to nodes that serve their target better.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_placement::ClassId;
 use starling_placement::sizing::{Adjustment, Replica, cores, millis};
+use starling_sorted::SortedSet;
 use starling_units::Backoff;
 use starling_wire::JobId;
 
@@ -37,9 +37,9 @@ fn best_move(
     let (index, worst) = placed.min_by(|a, b| worth(a.1).total_cmp(&worth(b.1)))?;
     let growth = millis(change.missing / worst.speed).min(fleet.limits.budget);
     let wanted = worst.size.saturating_add(growth).min(change.largest);
-    let mut taken: BTreeSet<u64> = fleet.replicas.iter().map(|it| it.host).collect();
+    let mut taken: SortedSet<u64> = fleet.replicas.iter().map(|it| it.host).collect();
     if taken.len() > MIN_TARGET_NODES {
-        taken = BTreeSet::from([worst.host]);
+        taken = SortedSet::from([worst.host]);
     }
     let class = ClassId::of(&job.spec.class_name());
     let hosts = possible_hosts(&job.spec, ctx.gossip).filter(|it| !taken.contains(&it.node.head()));

@@ -1,10 +1,10 @@
 //! An update that stops an old task first does so only when the hosts have the images, files and secrets of the new one.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use starling_placement::Capability;
 use starling_placement::select::Purpose;
+use starling_sorted::SortedSet;
 use starling_wire::declared::DeclaredMessage;
 use starling_wire::{JobId, NodeId};
 
@@ -24,7 +24,7 @@ impl Owner {
             return Vec::new();
         };
         let spec = &job.spec;
-        let hosts: BTreeSet<NodeId> = old.placed().filter_map(|it| it.1.node).collect();
+        let hosts: SortedSet<NodeId> = old.placed().filter_map(|it| it.1.node).collect();
         let has_content = spec.container.is_some()
             || spec.vm.is_some()
             || !spec.files.is_empty()

@@ -1,8 +1,8 @@
 //! The state of updates, and the decision on the next step of each.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use starling_sorted::SortedMap;
 use starling_wire::job::Partition;
 use starling_wire::update::{OnFailure, Order};
 use starling_wire::{JobId, JobSpec, NodeId, Outcome, Time, Update, UpdateProgress};
@@ -51,16 +51,16 @@ pub(super) enum Scope {
 #[derive(Debug, Default)]
 pub(in crate::owner) struct Updates {
     /// The job that replaces each job. Of several, the one submitted last.
-    successors: BTreeMap<JobId, (Time, JobId)>,
+    successors: SortedMap<JobId, (Time, JobId)>,
     /// When each update last advanced or was rolled back, and how many tasks were ready then.
-    progress: BTreeMap<JobId, (Time, u32)>,
+    progress: SortedMap<JobId, (Time, u32)>,
 
     /// The reason why each update waits, or was paused or rolled back.
-    reasons: BTreeMap<JobId, String>,
+    reasons: SortedMap<JobId, String>,
     /// For updates whose earlier job is unknown here, the node that reported acting for that job.
-    holders: BTreeMap<JobId, NodeId>,
+    holders: SortedMap<JobId, NodeId>,
     /// The measurements of the current stage of each staged update.
-    pub(super) trials: BTreeMap<JobId, Trial>,
+    pub(super) trials: SortedMap<JobId, Trial>,
 }
 
 impl Updates {

@@ -1,9 +1,9 @@
 //! Staged updates: the canaries, each wave of nodes, and the rest. Each stage but the last waits to be promoted.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_gossip::MemberState;
+use starling_sorted::SortedSet;
 use starling_wire::job::MAX_COUNT;
 use starling_wire::sizing::Staging;
 use starling_wire::update_options::{PROMOTION_WAIT, UpdateOptions};
@@ -56,15 +56,15 @@ fn next_nodes(job: &Job, old: Option<&Job>, options: &UpdateOptions, ctx: &Ctx<'
     let Staging { stage, frontier } = job.staging;
     let place = |node: NodeId| Some((position(&job.spec, &node, ctx.gossip)?, node));
     let mut nodes = matching_nodes(&job.spec, ctx);
-    let matching = BTreeSet::from_iter(nodes.iter().copied());
+    let matching = SortedSet::from_iter(nodes.iter().copied());
     let old_hosts = old
         .into_iter()
         .flat_map(Job::placed)
         .filter_map(|it| it.1.node);
-    let old_hosts = BTreeSet::from_iter(old_hosts.filter(|it| ctx.is_alive(it)));
+    let old_hosts = SortedSet::from_iter(old_hosts.filter(|it| ctx.is_alive(it)));
     // A node that the new version excludes also keeps the old one until its turn.
     nodes.extend(&old_hosts);
-    let (updated, waiting): (BTreeSet<_>, BTreeSet<_>) = nodes
+    let (updated, waiting): (SortedSet<_>, SortedSet<_>) = nodes
         .into_iter()
         .filter_map(place)
         .partition(|it| it.0 <= frontier);
@@ -72,7 +72,7 @@ fn next_nodes(job: &Job, old: Option<&Job>, options: &UpdateOptions, ctx: &Ctx<'
         .tasks
         .iter()
         .filter(|it| has_passed(it, job.watch(), ctx.now));
-    let passed = BTreeSet::from_iter(passed.filter_map(|it| it.node));
+    let passed = SortedSet::from_iter(passed.filter_map(|it| it.node));
     let is_busy =
         |node| old_hosts.contains(node) || (matching.contains(node) && !passed.contains(node));
     let busy = updated.iter().filter(|it| is_busy(&it.1)).count();

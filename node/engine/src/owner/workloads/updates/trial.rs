@@ -1,10 +1,10 @@
 //! The requests to both versions during one stage of an update.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use starling_placement::sizing::RequestCounts;
 use starling_placement::sizing::canary::{Regression, Sample, regression};
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::sizing::{SizingMessage, UsageReport};
 use starling_wire::{Epoch, JobId, NodeId, PerformanceTarget, TaskId, Time};
 
@@ -28,7 +28,7 @@ pub(super) struct Trial {
     next_request: Time,
     window_end: Time,
     /// The last counts of each placement. Its first report is only a baseline.
-    last: BTreeMap<(TaskId, Epoch), RequestCounts>,
+    last: SortedMap<(TaskId, Epoch), RequestCounts>,
     new: Sample,
     old: Sample,
 }
@@ -51,11 +51,11 @@ impl Trial {
 }
 
 /// The hosts of a job's ready tasks, those of the latest first.
-fn hosts(job: &Job) -> BTreeSet<NodeId> {
+fn hosts(job: &Job) -> SortedSet<NodeId> {
     let ready = job
         .placed()
         .filter_map(|(_, it)| it.ready_since.zip(it.node));
-    let ready = BTreeSet::from_iter(ready).into_iter().rev().map(|it| it.1);
+    let ready = SortedSet::from_iter(ready).into_iter().rev().map(|it| it.1);
     ready.take(MAX_HOSTS).collect()
 }
 
