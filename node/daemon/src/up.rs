@@ -19,6 +19,7 @@ use starling_api::text::report;
 use starling_cli::CliError;
 use starling_driver::reload;
 use starling_local::identity::DataDir;
+use tracing_subscriber::prelude::*;
 
 use crate::cli::{LogFormat, UpArgs};
 use admission::Entry;
@@ -59,22 +60,18 @@ pub(crate) enum Shutdown {
 }
 
 fn start_log(format: LogFormat) {
-    let filter = tracing_subscriber::EnvFilter::try_from_env("STARLING_LOG").unwrap_or_else(|_| {
-        tracing_subscriber::EnvFilter::new(
-            "info,libp2p_swarm=warn,libp2p_mdns=error,netlink_packet_route=error,netlink_proto=error,yamux=error",
-        )
-    });
+    let filter = starling_proxy::log::filter();
     let colours = std::io::IsTerminal::is_terminal(&std::io::stderr());
     let log = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+        .with_max_level(tracing::Level::TRACE)
         .with_ansi(colours)
         // Reporting a failed write would panic when the log's disk is full.
         .log_internal_errors(false)
         .with_writer(std::io::stderr);
     // A second start in one process (a test) keeps the first log.
     let _ = match format {
-        LogFormat::Text => log.with_target(false).try_init(),
-        LogFormat::Json => log.json().try_init(),
+        LogFormat::Text => log.with_target(false).finish().with(filter).try_init(),
+        LogFormat::Json => log.json().finish().with(filter).try_init(),
     };
 }
 

@@ -25,7 +25,7 @@ mod http;
 mod limit;
 mod links;
 mod local;
-mod log;
+pub mod log;
 mod meters;
 mod process;
 pub mod protocol;

@@ -4,8 +4,9 @@ use std::io;
 use std::sync::Arc;
 
 use tracing::{Level, Metadata};
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::prelude::*;
 
 use crate::daemon::Daemon;
 use crate::protocol::Notice;
@@ -37,12 +38,26 @@ impl io::Write for Log {
     }
 }
 
+/// The messages that the daemon and the proxy log. `STARLING_LOG` selects others, as in `info,starling_net=debug`.
+pub fn filter() -> Targets {
+    let selected = std::env::var("STARLING_LOG").ok();
+    let selected = selected.and_then(|text| text.parse().ok());
+    selected.unwrap_or_else(|| {
+        Targets::new()
+            .with_default(Level::INFO)
+            .with_target("libp2p_swarm", Level::WARN)
+            .with_target("libp2p_mdns", Level::ERROR)
+            .with_target("netlink_packet_route", Level::ERROR)
+            .with_target("netlink_proto", Level::ERROR)
+            .with_target("yamux", Level::ERROR)
+    })
+}
+
 pub(crate) fn start(daemon: Arc<Daemon>) {
-    let filter = EnvFilter::try_from_env("STARLING_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
-    let log = tracing_subscriber::fmt().with_env_filter(filter);
+    let log = tracing_subscriber::fmt().with_max_level(Level::TRACE);
     let log = log.with_ansi(false).with_level(false).with_target(false);
     let log = log.without_time().with_writer(Log(daemon, Level::INFO));
     // This fails only if the process has a log already.
-    let _ = log.try_init();
+    let _ = log.finish().with(filter()).try_init();
     std::panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
 }
