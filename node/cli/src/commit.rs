@@ -10,7 +10,7 @@ use starling_api::{
     Client, ClientError, DeclaredState, JobRequest, PlanAction, SOCKET_FILE, clipped, codes,
 };
 use starling_deploy::plan::Plan;
-use starling_deploy::{DEPENDENCY_TIMEOUT, Rollout};
+use starling_deploy::{DEPENDENCY_TIMEOUT, Rollout, shares_state};
 use starling_jobfile::desired_jobs::{DesiredJob, DesiredJobs};
 use starling_sorted::SortedMap;
 
@@ -145,26 +145,31 @@ async fn check_absent_env_files(
     if revisions.last().is_some_and(|last| last.commit.is_some()) {
         return Ok(());
     }
+    let mut jobs = Vec::new();
     for summary in client.jobs().await?.items {
-        let same = wanted.jobs.iter().find(|one| one.name() == summary.name);
-        let Some(one) = same.filter(|_| summary.project == project && !summary.state.is_over())
-        else {
+        if summary.project == project && !summary.state.is_over() {
+            jobs.push(client.job_without_tasks(&summary.id).await?.spec);
+        }
+    }
+    let running = SortedMap::from_iter(jobs.iter().flat_map(variables));
+    let committed = SortedMap::from_iter(wanted.jobs.iter().flat_map(|one| variables(&one.job)));
+    for (service, new) in &committed {
+        let Some(path) = wanted.absent_env_files.get(*service) else {
             continue;
         };
-        let running = client.job_without_tasks(&summary.id).await?.spec;
-        let new = variables(&one.job);
-        for (service, old) in variables(&running) {
-            let Some((path, new)) = wanted.absent_env_files.get(service).zip(new.get(service))
-            else {
-                continue;
-            };
+        // A service that does not run yet may be a renamed one.
+        let is_earlier_version = |name: &str| match running.contains_key(service) {
+            true => name == *service,
+            false => !committed.contains_key(name),
+        };
+        for (name, old) in running.iter().filter(|(name, _)| is_earlier_version(name)) {
             let lost = old
                 .iter()
-                .filter(|(name, value)| new.get(*name) != Some(value));
-            let lost = Vec::from_iter(lost.map(|(name, _)| name.as_str()));
+                .filter(|(variable, value)| new.get(*variable) != Some(value));
+            let lost = Vec::from_iter(lost.map(|(variable, _)| variable.as_str()));
             if !lost.is_empty() {
                 return Err(CliError::Usage(format!(
-                    "it lacks the env file {path}, and would change {} of the running service `{service}`; commit the file, or remove it from `env_file`",
+                    "it lacks the env file {path}, and would change {} of the running service `{name}`; commit the file, or remove it from `env_file`",
                     clipped(&lost.join(", "))
                 )));
             }
@@ -200,17 +205,14 @@ async fn fetch_images(client: &Client, jobs: &[DesiredJob], plan: &Plan) -> Resu
     }
 }
 
-/// The volumes and host ports of a job.
-fn resources(job: &JobRequest) -> BTreeSet<String> {
-    let volumes = job.volumes.iter().filter_map(|it| it.split(':').next());
+fn host_ports(job: &JobRequest) -> BTreeSet<String> {
     let mapped = job.ports.iter().filter_map(|it| it.rsplit(':').nth(1));
     let own = job
         .expose
         .iter()
         .filter(|_| job.image.is_none())
         .map(u16::to_string);
-    volumes
-        .chain(mapped)
+    mapped
         .map(str::to_owned)
         .chain(own)
         .filter(|it| it != "0")
@@ -219,14 +221,17 @@ fn resources(job: &JobRequest) -> BTreeSet<String> {
 
 /// Whether the plan removes jobs, and all of them can run beside the jobs of the file.
 async fn may_defer(client: &Client, jobs: &[DesiredJob], plan: &Plan) -> Result<bool, CliError> {
-    let taken = BTreeSet::from_iter(jobs.iter().flat_map(|it| resources(&it.job)));
+    let taken = BTreeSet::from_iter(jobs.iter().flat_map(|it| host_ports(&it.job)));
     let removed = plan
         .steps
         .iter()
         .filter(|it| it.action == PlanAction::Removed);
     let removed = Vec::from_iter(removed.filter_map(|it| it.job.as_ref()));
     for job in &removed {
-        if !taken.is_disjoint(&resources(&client.job_without_tasks(job).await?.spec)) {
+        let old = client.job_without_tasks(job).await?.spec;
+        if !taken.is_disjoint(&host_ports(&old))
+            || shares_state(&old, jobs.iter().map(|one| &one.job))
+        {
             return Ok(false);
         }
     }

@@ -26,6 +26,7 @@ impl Deployer<'_> {
         let nodes = self.client.nodes().await?.items;
         let used = self.client.addresses().await?.items;
         let projects = self.client.projects().await?.items;
+        let mut given = Vec::new();
         for job in desired.jobs.iter_mut().map(|one| &mut one.job) {
             let project = job.project.clone().unwrap_or_default();
             let ranges = projects
@@ -42,6 +43,9 @@ impl Deployer<'_> {
                 let obstacle = match used.iter().find(|it| it.address == text) {
                     Some(other) if other.is_foreign_to(&project) => {
                         Some(format!("{} uses it", other.user()))
+                    }
+                    _ if given.contains(&address) => {
+                        Some("another pod of the file has it".to_owned())
                     }
                     // An outage of its nodes must not take the address from a running service.
                     Some(_) => None,
@@ -61,7 +65,10 @@ impl Deployer<'_> {
                     Some(cause) => self.warn(&format!(
                         "`loadBalancerIP` {text} has no effect, because {cause}; the ports are published on the task's node"
                     )),
-                    None => job.add_address(&text),
+                    None => {
+ job.add_address(&text);
+ given.push(address);
+ }
                 }
             }
         }

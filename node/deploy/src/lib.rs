@@ -42,7 +42,7 @@ use starling_api::{
 use starling_jobfile::JobFileError;
 
 pub use down::down_summary;
-pub use rollout::{DEPENDENCY_TIMEOUT, Rollout};
+pub use rollout::{DEPENDENCY_TIMEOUT, Rollout, shares_state};
 pub use run_once::fits;
 pub use starling_jobfile::cluster_state::ClusterState;
 pub use starling_jobfile::compose::Asked;

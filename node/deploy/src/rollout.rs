@@ -13,6 +13,7 @@ use starling_api::{
     UpdateState, codes,
 };
 use starling_jobfile::desired_jobs::DesiredJob;
+use starling_request::spec_from_request;
 use starling_sorted::SortedMap;
 use starling_units::Backoff;
 use tokio::time::Instant;
@@ -80,6 +81,7 @@ impl Rollout<'_> {
                     (None, _) => {}
                 }
             }
+            self.await_freed_data(plan).await?;
             let (mut applied, mut declared) = (SortedMap::new(), Vec::new());
             let list =
                 |applied: &SortedMap<usize, Applied>| applied.values().cloned().collect::<Vec<_>>();
@@ -142,6 +144,24 @@ impl Rollout<'_> {
                 false => Err(DeployError::Other(failures.join("\n  "))),
             }
         })
+    }
+
+    /// Waits for the removed jobs whose data a new or changed job takes over, as after a rename. Otherwise a host could
+    /// get the new task before it learns that the old one must stop.
+    async fn await_freed_data(&self, plan: &Plan) -> Result<(), DeployError> {
+        let steps = self.file.wanted.jobs.iter().zip(&plan.steps);
+        let starting = steps.filter(|(_, step)| step.action != Action::Unchanged);
+        let starting = Vec::from_iter(starting.map(|(one, _)| &one.job));
+        let removed = plan.steps.iter();
+        let removed =
+            removed.filter(|step| step.action == Action::Removed && step.successor.is_none());
+        for job in removed.filter_map(|step| step.job.as_ref()) {
+            let old = self.deployer.client.job_without_tasks(job).await?.spec;
+            if shares_state(&old, starting.iter().copied()) {
+                self.await_exit_on_live_node(job).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Stops the jobs that a service on each node replaces. They use the same ports and volumes.
@@ -430,6 +450,27 @@ pub(crate) fn request(wanted: &DesiredJob) -> JobRequest {
         after: wanted.after.iter().map(ToString::to_string).collect(),
         ..wanted.job.clone()
     }
+}
+
+/// Whether a job uses the same data as one of the others. An unreadable job may.
+pub fn shares_state<'a>(
+    job: &JobRequest,
+    others: impl IntoIterator<Item = &'a JobRequest>,
+) -> bool {
+    let spec = |job: &JobRequest| {
+        // A service may be scaled to zero.
+        let count = job.count.max(1);
+        spec_from_request(JobRequest {
+            count,
+            ..job.clone()
+        })
+        .ok()
+    };
+    let own = spec(job);
+    others.into_iter().any(|other| {
+        let both = own.as_ref().zip(spec(other));
+        both.is_none_or(|(own, other)| own.shares_state_with(&other))
+    })
 }
 
 /// Returns the maximum time to wait for a job to stop.

@@ -319,8 +319,8 @@ async fn a_commit_without_the_value_of_a_variable_is_refused() {
         );
     };
 
-    let commit_compose = |keys: &str| {
-        let text = format!("services: {{web: {{image: db, restart: always, {keys}}}}}");
+    let commit_compose = |name: &str, keys: &str| {
+        let text = format!("services: {{{name}: {{image: db, restart: always, {keys}}}}}");
         std::fs::write(repository.0.join("deploy/compose.yaml"), text).unwrap();
         repository.git("add -A");
         repository.git("commit -q -m compose");
@@ -328,7 +328,7 @@ async fn a_commit_without_the_value_of_a_variable_is_refused() {
     };
     repository.git("rm -q deploy/web.toml");
     std::fs::create_dir_all(repository.0.join("deploy")).unwrap();
-    commit_compose("environment: {PASSWORD: '${DB_PASSWORD}'}");
+    commit_compose("web", "environment: {PASSWORD: '${DB_PASSWORD}'}");
     fails_with(&world, 0, "the variable DB_PASSWORD is not set").await;
     for command in ["status", "follow"] {
         let text = world.cli(0, &[command]).await.out;
@@ -345,13 +345,14 @@ async fn a_commit_without_the_value_of_a_variable_is_refused() {
         .cli(0, &["apply", "-p", "shop", "-f", &file])
         .await
         .ok();
-    commit_compose("env_file: [{path: web.env, required: false}]");
-    fails_with(
-        &world,
-        0,
-        "lacks the env file web.env, and would change TOKEN",
-    )
-    .await;
+    for name in ["web", "renamed"] {
+        commit_compose(
+            name,
+            &format!("env_file: [{{path: {name}.env, required: false}}]"),
+        );
+        let cause = format!("lacks the env file {name}.env, and would change TOKEN");
+        fails_with(&world, 0, &cause).await;
+    }
     server.kill().await.unwrap();
     world.end().await;
 }

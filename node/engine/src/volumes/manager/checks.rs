@@ -425,8 +425,8 @@ impl Manager<'_> {
     }
 }
 
-/// Whether a task must wait for one of another job that uses the same data. Only the two versions of a rolling update
-/// share data, if the new one has several replicas or asks to start first.
+/// Whether a task must wait for one of another job that uses the same data. Different jobs may share data, unless a
+/// service is stopping. So may the two versions of a rolling update, if the new one has several replicas or starts first.
 fn must_wait(
     (job, spec, waited): (JobId, &JobSpec, Duration),
     (other, theirs, is_stopping): (JobId, &JobSpec, bool),
@@ -441,6 +441,10 @@ fn must_wait(
                 .as_ref()
                 .is_none_or(|it| it.order != Order::StartFirst);
     }
+    // The service may have been renamed. A database writes most while it stops.
+    if is_stopping && is_service(theirs) {
+        return true;
+    }
     let is_namesake = is_service(spec)
         && is_service(theirs)
         && (&spec.project, &spec.name) == (&theirs.project, &theirs.name);
@@ -450,7 +454,6 @@ fn must_wait(
     let may_be_related = spec.replaces.or(theirs.replaces).is_some() && spec.count == 1;
     is_namesake
         && (spec.is_declarable()
-            || is_stopping
             || are_siblings
             || (may_be_related && waited < LINEAGE_TIMEOUT)
             || spec.key == start_key(other)

@@ -127,3 +127,19 @@ fn a_service_that_is_stopped_and_submitted_again_waits_for_its_old_task() {
     assert!(!versions_overlap(&mut world));
     assert_eq!(running(&world, new).len(), 1);
 }
+
+#[test]
+fn a_renamed_service_waits_for_the_task_of_its_old_name() {
+    for mount in ["/srv/db:/data", "db:/data"] {
+        let (mut world, nodes) = formed(1, 1);
+        let old = start(&mut world, mounting(mount, 1, HEALTHY));
+        world.command(nodes[0], Command::Stop(Target::Job(old)));
+        let renamed = JobSpec {
+            name: "store".into(),
+            ..mounting(mount, 1, HEALTHY)
+        };
+        let new = world.submit(nodes[0], renamed).unwrap();
+        assert!(!versions_overlap(&mut world), "{mount}");
+        assert_eq!(running(&world, new).len(), 1, "{mount}");
+    }
+}
