@@ -7,7 +7,6 @@ use starling_spec::content::DEFAULT_MODE;
 use starling_spec::items::{Array, Items};
 use starling_spec::{JobFile, JobSpec};
 
-/// The keys `each_file`, `each_line` and `array`.
 /// Sets the items of a spec whose count is already set. An array replaces the default count.
 pub(crate) fn take_items(job: &mut JobRequest, spec: &mut JobSpec) -> Result<(), ApiError> {
     let mut items = Items::default();

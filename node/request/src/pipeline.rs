@@ -9,7 +9,6 @@ use starling_spec::pipeline::{Input, Pipeline};
 
 use crate::from_spec_error;
 
-/// The values of `inputs` and `after_jobs`.
 /// Sets the keys, and adds the dependencies that the inputs imply.
 pub(crate) fn take_pipeline(job: &mut JobRequest, spec: &mut JobSpec) -> Result<(), ApiError> {
     for text in take(&mut job.inputs) {

@@ -36,7 +36,7 @@ pub(crate) fn from_request(
     Ok(Some(Box::new(vm)))
 }
 
-/// Returns the `vm` table for `vm`, and sets the memory and the ports in `shared`.
+/// Sets the `vm` table, the memory and the ports.
 pub(crate) fn put_vm(vm: &Vm, job: &mut JobRequest) {
     let Vm {
         disk,

@@ -27,7 +27,7 @@ struct UsageParams {
     hours: Option<u32>,
 }
 
-/// The backend and the hours, if they are valid.
+/// The requested hours, if they are valid.
 fn hours(params: &UsageParams) -> Result<u32, ApiError> {
     let hours = params.hours.unwrap_or(24);
     if !(1..=MAX_HOURS).contains(&hours) {
