@@ -128,8 +128,8 @@ fn variables(job: &JobRequest) -> SortedMap<&str, &BTreeMap<String, String>> {
         .collect()
 }
 
-/// Fails if a service would lose values that a user's `apply` may have read from an optional env file, which the commit
-/// lacks.
+/// Fails if a service would lose values that may have come from an optional env file, which the commit lacks. A user's
+/// `apply` may have read the file, or an earlier commit may have had it.
 async fn check_absent_env_files(
     client: &Client,
     project: &str,
@@ -142,9 +142,8 @@ async fn check_absent_env_files(
         Err(ClientError::Refused(error)) if error.code == codes::NOT_FOUND => Vec::new(),
         history => history?.items,
     };
-    if revisions.last().is_some_and(|last| last.commit.is_some()) {
-        return Ok(());
-    }
+    // After a commit, a variable that is still set has got its new value from the repository.
+    let may_change = revisions.last().is_some_and(|last| last.commit.is_some());
     let mut jobs = Vec::new();
     for summary in client.jobs().await?.items {
         if summary.project == project && !summary.state.is_over() {
@@ -163,9 +162,10 @@ async fn check_absent_env_files(
             false => !committed.contains_key(name),
         };
         for (name, old) in running.iter().filter(|(name, _)| is_earlier_version(name)) {
-            let lost = old
-                .iter()
-                .filter(|(variable, value)| new.get(*variable) != Some(value));
+            let lost = old.iter().filter(|(variable, value)| {
+                new.get(*variable)
+                    .is_none_or(|new| new != *value && !may_change)
+            });
             let lost = Vec::from_iter(lost.map(|(variable, _)| variable.as_str()));
             if !lost.is_empty() {
                 return Err(CliError::Usage(format!(

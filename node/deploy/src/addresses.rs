@@ -1,13 +1,34 @@
-//! The `loadBalancerIP` of a manifest is often meant for another network. Its pods then run without the address.
+//! The floating addresses of a file. The `loadBalancerIP` of a manifest is often meant for another network, and its pods
+//! then run without the address.
 
 use std::net::IpAddr;
 
 use starling_api::ClientError;
 use starling_jobfile::desired_jobs::DesiredJobs;
 use starling_placement::subnet::can_hold;
+use starling_sorted::SortedMap;
 use starling_spec::route::IpRange;
 
-use crate::Deployer;
+use crate::rollout::named;
+use crate::{DeployError, Deployer};
+
+/// Fails if two jobs of a file have one address. The cluster compares each only with those of other projects.
+pub(crate) fn check_distinct(desired: &DesiredJobs) -> Result<(), DeployError> {
+    let mut users = SortedMap::new();
+    for (at, one) in desired.jobs.iter().enumerate() {
+        for address in one.job.addresses().flat_map(str::parse::<IpAddr>) {
+            let first = *users.entry(address).or_insert(at);
+            if first != at {
+                return Err(DeployError::Other(format!(
+                    "{} and {} both have the address {address}; give each its own address",
+                    named(first, &desired.jobs[first]),
+                    named(at, one)
+                )));
+            }
+        }
+    }
+    Ok(())
+}
 
 impl Deployer<'_> {
     /// Removes the addresses for which the cluster would refuse a pod, with a warning.

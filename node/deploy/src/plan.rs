@@ -21,7 +21,7 @@ use starling_spec::version::Transition;
 use crate::quotas::QuotaChange;
 use crate::source::Source;
 use crate::watch::{describe_health, is_service};
-use crate::{DeployError, Deployer, images, sizing};
+use crate::{DeployError, Deployer, addresses, images, sizing};
 
 /// The name under which a service's missing replicas are reported as a difference.
 const REPLICAS: &str = "replicas";
@@ -145,6 +145,7 @@ impl Plan {
     ) -> BoxFuture<'f, Result<Self, DeployError>> {
         Box::pin(async move {
             let (client, wanted) = (deployer.client, &source.wanted);
+            addresses::check_distinct(wanted)?;
             // Jobs without a project are unrelated, so only those that the file names are compared.
             let is_compared = |job: &JobSummary| match job.project.as_str() {
                 "" => {

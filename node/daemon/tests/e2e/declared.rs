@@ -358,8 +358,10 @@ async fn a_refused_file_stops_no_job() {
     assert_eq!(states().await, before);
     let with_address = |name| service(&world, name, 2, "expose = [8080]\naddress = '203.0.113.9'");
     write(&world, &(with_address("site") + &with_address("shop")));
-    let error = world.cli(0, &apply).await.fails(1);
-    assert!(error.contains("job site and job shop both have"), "{error}");
+    for command in [&["plan", "-f", &file][..], &apply] {
+        let error = world.cli(0, command).await.fails(1);
+        assert!(error.contains("job site and job shop both have"), "{error}");
+    }
     assert_eq!(states().await, before);
 
     write(&world, &service(&world, "site", 2, ""));

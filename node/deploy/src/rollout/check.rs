@@ -1,11 +1,9 @@
 //! Asks the cluster about a whole plan before its first step.
 
-use std::net::IpAddr;
-
 use starling_api::{CheckRequest, ClientError, PlanAction as Action, RolloutCheck, codes};
 use starling_sorted::SortedMap;
 
-use super::{Rollout, named, request};
+use super::{Rollout, request};
 use crate::DeployError;
 use crate::declare::{Projects, is_declared, take_position};
 use crate::plan::{Plan, UpdateStrategy};
@@ -13,7 +11,6 @@ use crate::plan::{Plan, UpdateStrategy};
 impl Rollout<'_> {
     /// Fails if the cluster would refuse a part of the plan. It changes nothing.
     pub(super) async fn check(&self, plan: &Plan, projects: &Projects) -> Result<(), DeployError> {
-        self.check_addresses()?;
         let wanted = &self.file.wanted.jobs;
         let (declared, mut positions): (Vec<usize>, Vec<usize>) =
             (0..wanted.len()).partition(|at| is_declared(&wanted[*at].job, projects));
@@ -67,24 +64,5 @@ impl Rollout<'_> {
                 })
             }
         }
-    }
-
-    /// Fails if two jobs of the file have one floating address. The cluster compares each only with other projects.
-    fn check_addresses(&self) -> Result<(), DeployError> {
-        let mut users = SortedMap::new();
-        for (at, one) in self.file.wanted.jobs.iter().enumerate() {
-            for address in one.job.addresses().flat_map(str::parse::<IpAddr>) {
-                let user = named(at, one);
-                if let Some(other) = users
-                    .insert(address, user.clone())
-                    .filter(|other| *other != user)
-                {
-                    return Err(DeployError::Other(format!(
-                        "{other} and {user} both have the address {address}; give each its own address"
-                    )));
-                }
-            }
-        }
-        Ok(())
     }
 }

@@ -305,7 +305,7 @@ async fn a_commit_without_the_value_of_a_variable_is_refused() {
     let repository = Repository::new(&world.root().join("git"));
     let mut server = git_daemon(&world.root().join("git"), port, None);
     let url = format!("git://127.0.0.1:{port}/shop");
-    repository.commit(&web(1));
+    repository.commit(&(web(1) + "env = { PASSWORD = 'example' }"));
     let follow = [
         "follow", &url, "--path", "deploy", "-p", "shop", "--every", "1s", "--detach",
     ];
@@ -339,7 +339,16 @@ async fn a_commit_without_the_value_of_a_variable_is_refused() {
     }
     assert_unchanged().await;
 
-    // A user's `apply` may have read the optional file.
+    // An earlier commit may have had the optional file.
+    commit_compose("web", "env_file: [{path: deleted.env, required: false}]");
+    fails_with(
+        &world,
+        0,
+        "lacks the env file deleted.env, and would change PASSWORD",
+    )
+    .await;
+
+    // So may a user's `apply`.
     let file = crate::declared::write(&world, &(web(1) + "env = { TOKEN = 'example' }"));
     world
         .cli(0, &["apply", "-p", "shop", "-f", &file])
