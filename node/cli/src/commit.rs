@@ -221,7 +221,7 @@ fn host_ports(job: &JobRequest) -> BTreeSet<String> {
 
 /// Whether the plan removes jobs, and all of them can run beside the jobs of the file.
 async fn may_defer(client: &Client, jobs: &[DesiredJob], plan: &Plan) -> Result<bool, CliError> {
-    let taken = BTreeSet::from_iter(jobs.iter().flat_map(|it| host_ports(&it.job)));
+    let taken = BTreeSet::from_iter(jobs.iter().flat_map(|one| host_ports(&one.job)));
     let removed = plan
         .steps
         .iter()

@@ -87,9 +87,9 @@ impl Deployer<'_> {
                         "`loadBalancerIP` {text} has no effect, because {cause}; the ports are published on the task's node"
                     )),
                     None => {
- job.add_address(&text);
- given.push(address);
- }
+                        job.add_address(&text);
+                        given.push(address);
+                    }
                 }
             }
         }

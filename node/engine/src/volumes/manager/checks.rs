@@ -425,8 +425,8 @@ impl Manager<'_> {
     }
 }
 
-/// Whether a task must wait for one of another job that uses the same data. Different jobs may share data, unless a
-/// service is stopping. So may the two versions of a rolling update, if the new one has several replicas or starts first.
+/// Whether a task must wait for one of another job that uses the same data. Unrelated jobs share data, but not
+/// with a stopping service. The two versions of a rolling update share it if the new one has several replicas or starts first.
 fn must_wait(
     (job, spec, waited): (JobId, &JobSpec, Duration),
     (other, theirs, is_stopping): (JobId, &JobSpec, bool),
