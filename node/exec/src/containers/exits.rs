@@ -164,6 +164,14 @@ pub(super) async fn state_of(client: &RuntimeClient, name: &str) -> Result<Conta
     Ok(container.state.unwrap_or_default())
 }
 
+/// Whether a container runs although it has exited before, as after an external restart.
+pub(super) async fn runs_again(client: &RuntimeClient, name: &str) -> bool {
+    let state = state_of(client, name).await.unwrap_or_default();
+    // Until the first exit, the time is in the year 1.
+    let finished = state.finished_at.and_then(|at| at.parse().ok());
+    state.running == Some(true) && finished > Some(jiff::Timestamp::UNIX_EPOCH)
+}
+
 /// The container's stop signal, SIGTERM by default.
 pub(super) async fn stop_signal(client: &RuntimeClient, name: &str) -> String {
     let container = client

@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use serde_json::json;
 use starling_runner::client::ExecConfig;
 use starling_runner::executor::Executor;
 use starling_runner::launch::{ExecEvent, Launch};
+use starling_runner::logs::file::{LogFile, LogLocation};
 use starling_wire::{Container, Outcome, Pull, Step};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -24,6 +25,11 @@ use super::{Containers, ContainersConfig, Sockets};
 
 /// Timeout for every wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The delay between the end of a container's output and the report of its exit.
+const LATE_EXIT: Duration = Duration::from_secs(3);
+/// The output that an attached client gets.
+const ATTACHED: &str = "one\ntwo\n";
 
 /// A response: status, body and delay.
 type Response = (u16, String, Duration);
@@ -132,6 +138,40 @@ impl Mock {
         })
     }
 
+    /// A runtime whose container prints `ATTACHED` to the attached client, and whose exit is reported late. If it
+    /// `has_restarted`, it runs until its `log` is read.
+    fn of_late_exit(dir: &Path, log: &'static [&'static str], has_restarted: bool) -> Self {
+        let runs = AtomicBool::new(has_restarted);
+        Self::new(dir, move |method, path| {
+            let now = |status, body: &str| (status, body.to_owned(), Duration::ZERO);
+            match (method, path.rsplit('/').next().unwrap_or_default()) {
+                ("GET", "version") => now(200, r#"{"ApiVersion":"1.41"}"#),
+                ("GET", _) if ["/containers/json", "/networks"].contains(&path) => now(200, "[]"),
+                ("POST", "create") => now(201, r#"{"Id":"c","Warnings":[]}"#),
+                ("POST", "attach") => now(101, &stdout_frame(ATTACHED)),
+                ("POST", "start") => now(204, ""),
+                ("POST", "wait") => (200, r#"{"StatusCode":0}"#.to_owned(), LATE_EXIT),
+                ("GET", "json") => {
+                    let runs = runs.load(Ordering::SeqCst);
+                    let state = json!({
+                        "Status": if runs { "running" } else { "exited" },
+                        "Running": runs,
+                        "ExitCode": 0,
+                        "FinishedAt": "2023-11-14T22:13:20Z",
+                    });
+                    now(200, &json!({"Id": "c", "State": state}).to_string())
+                }
+                ("GET", "events") => now(200, "{\"Action\":\"start\"}\n{\"Action\":\"die\"}\n"),
+                ("GET", "logs") => {
+                    runs.store(false, Ordering::SeqCst);
+                    let frames = log.iter().copied().map(stdout_frame);
+                    now(200, &frames.collect::<String>())
+                }
+                _ => now(200, "{}"),
+            }
+        })
+    }
+
     fn new(dir: &Path, answer: impl Fn(&str, &str) -> Response + Send + Sync + 'static) -> Self {
         let path = dir.join("engine.sock");
         let listener = UnixListener::bind(&path).expect("a socket");
@@ -144,6 +184,12 @@ impl Mock {
         });
         Self { path, serving }
     }
+}
+
+/// A short message of standard output, as the runtime frames it.
+fn stdout_frame(text: &str) -> String {
+    let length = char::from(u8::try_from(text.len()).expect("a short text"));
+    format!("\x01\0\0\0\0\0\0{length}{text}")
 }
 
 async fn serve(
@@ -180,12 +226,18 @@ async fn serve(
         sleep(after).await;
         let length = body.len();
         let text = match status {
+            101 => format!(
+                "HTTP/1.1 101 Upgraded\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n{body}"
+            ),
             204 => "HTTP/1.1 204 No Content\r\n\r\n".to_owned(),
             status => format!(
                 "HTTP/1.1 {status} Mock\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
             ),
         };
         stream.get_mut().write_all(text.as_bytes()).await?;
+        if status == 101 {
+            return Ok(());
+        }
     }
 }
 
@@ -283,6 +335,43 @@ async fn a_manually_restarted_container_is_tracked_until_it_exits() {
         let outcome = end_in(dir.path(), &mock, launch()).await;
         assert_eq!(outcome, Outcome::Exited(7), "{restart:?}");
     }
+}
+
+/// Runs a task to its end, and returns its standard output.
+async fn output_in(dir: &Path, mock: &Mock) -> String {
+    let task = launch();
+    let location = LogLocation {
+        root: dir,
+        key: (task.task, task.epoch),
+        is_error: false,
+    };
+    assert_eq!(end_in(dir, mock, task).await, Outcome::Exited(0));
+    let file = LogFile::resume(location).expect("a log");
+    let output = file.tail(location).bytes;
+    assert_eq!(file.end(), output.len() as u64, "the output has a gap");
+    String::from_utf8(output).expect("text")
+}
+
+/// On a busy machine, Docker's log lags behind the attached stream, and may never get the last lines.
+#[tokio::test]
+async fn attached_output_is_whole_when_the_exit_is_reported_late() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mock = Mock::of_late_exit(dir.path(), &["2099-01-01T00:00:00Z one\n"], false);
+    assert_eq!(output_in(dir.path(), &mock).await, ATTACHED);
+}
+
+/// Podman polls for an exit, and so can miss one that a restart follows at once.
+#[tokio::test]
+async fn output_continues_after_a_restart_that_is_not_reported() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let log = &[
+        "2023-11-14T22:13:19Z one\n",
+        "2023-11-14T22:13:19Z two\n",
+        "2023-11-14T22:13:21Z three\n",
+    ];
+    let mock = Mock::of_late_exit(dir.path(), log, true);
+    let output = output_in(dir.path(), &mock).await;
+    assert_eq!(output, "one\ntwo\nthree\n");
 }
 
 /// No request fails, because the runtime crashes between two of them.

@@ -22,13 +22,17 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::client::RuntimeClient;
+use super::exits;
 use super::group_log::Writer;
 use super::resume::{Resumption, Search, Stored};
 
 /// Poll interval while the log is full of output that an attached reader has yet to read.
 const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Maximum wait for the container's exit after its output ends, before reading continues from the log.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between looks at a container whose output has ended, but whose exit is not yet reported.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of such looks before reading continues from the log. Docker reports an exit only after it has written its own
+/// log, for which it allows ten seconds.
+const MAX_EXIT_POLLS: u32 = 30;
 /// Number of attempts to read the complete log of an exited container.
 const MAX_LOG_ATTEMPTS: u32 = 5;
 
@@ -131,12 +135,7 @@ async fn pump(
     };
     if let Some(stream) = stream {
         let complete = files.take(stream, [0, 0], false).await.is_ok();
-        // After an external restart, the output continues in the log.
-        if complete
-            && timeout(EXIT_TIMEOUT, exited.wait_for(|exited| *exited))
-                .await
-                .is_ok()
-        {
+        if complete && exit_follows(&client, &target.name, &mut exited).await {
             return files.problem;
         }
     }
@@ -148,8 +147,26 @@ async fn pump(
         if has_exited && (complete || tries == MAX_LOG_ATTEMPTS) {
             return files.problem;
         }
-        let _ = timeout(EXIT_TIMEOUT, exited.wait_for(|exited| *exited)).await;
+        let _ = timeout(EXIT_POLL_INTERVAL, exited.wait_for(|exited| *exited)).await;
     }
+}
+
+/// Whether the attached output has ended because the container has exited. Otherwise it continues in the log.
+async fn exit_follows(
+    client: &RuntimeClient,
+    name: &str,
+    exited: &mut watch::Receiver<bool>,
+) -> bool {
+    for _ in 0..MAX_EXIT_POLLS {
+        let exit = exited.wait_for(|exited| *exited);
+        if timeout(EXIT_POLL_INTERVAL, exit).await.is_ok() {
+            return true;
+        }
+        if exits::runs_again(client, name).await {
+            break;
+        }
+    }
+    false
 }
 
 /// Whether a container has a terminal, in which case its output is not framed.
