@@ -6,7 +6,7 @@ mod checks;
 pub mod command;
 mod contention;
 mod copied;
-mod dishonest;
+pub mod dishonest;
 mod faults;
 mod locked;
 pub mod mixed;

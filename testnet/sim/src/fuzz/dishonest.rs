@@ -19,9 +19,10 @@ use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::job::Partition;
 use starling_wire::{JobId, JobSpec, NodeId, Restart, TaskId, Time};
 
-use super::Seen;
 use super::run::{Run, SECOND};
-use forger::{Forger, Lie, Overheard};
+use super::{FaultProfile, Seen};
+pub use forger::Lie;
+use forger::{Forger, Overheard};
 
 /// Number of bursts of forged messages, and the messages in each.
 const BURSTS: usize = 12;
@@ -42,6 +43,11 @@ struct Expected {
     jobs: SortedMap<JobId, Signed>,
     /// The jobs that the liar owns or was asked to host.
     exempt: SortedSet<JobId>,
+}
+
+/// Runs one seed with only the given kinds of forgery. Unless `is_locked`, the cluster has only a shared secret.
+pub fn run(seed: u64, lies: &[Lie], is_locked: bool) -> Result<Seen, String> {
+    Run::new(seed, FaultProfile::Dishonest, None).lie(lies, is_locked)
 }
 
 impl Run {
@@ -252,47 +258,5 @@ impl Run {
         }
         changes.retain(|(_, has_changed)| *has_changed);
         changes.into_iter().map(|(part, _)| part).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::panic::{AssertUnwindSafe, catch_unwind};
-
-    use super::*;
-    use crate::fuzz::FaultProfile;
-
-    /// With a shared secret every peer is an admin, so each kind of lie must succeed and be found by its check.
-    #[test]
-    fn the_checks_fail_without_a_membership_log() {
-        for (lie, finding) in [
-            (Lie::Owners, "change of the owners"),
-            (Lie::Results, "change of the results"),
-            (Lie::Stop, "change of the stopped state"),
-            (Lie::Claim, "which no admin signed"),
-            (Lie::Member, "has the invented member"),
-            (
-                Lie::Observation,
-                "has an observation of the invented member",
-            ),
-            (Lie::Mutation, "sees a change"),
-        ] {
-            let is_found = (0..20).any(|seed| {
-                let run = Run::new(seed, FaultProfile::Dishonest, None);
-                let result = catch_unwind(AssertUnwindSafe(|| run.lie(&[lie], false)));
-                matches!(result, Ok(Err(problem)) if problem.contains(finding))
-            });
-            assert!(is_found, "{lie:?}");
-        }
-    }
-
-    #[test]
-    fn most_runs_watch_jobs_that_the_liar_neither_owns_nor_hosts() {
-        let watched = (0..10).map(|seed| {
-            let run = Run::new(seed, FaultProfile::Dishonest, None);
-            run.lie(&[Lie::Member], true).map(|seen| seen.jobs)
-        });
-        let watched = watched.sum::<Result<u64, String>>();
-        assert!(watched.as_ref().is_ok_and(|it| *it >= 30), "{watched:?}");
     }
 }

@@ -9,6 +9,7 @@ mod bounds;
 mod chaos;
 mod common;
 mod declared;
+mod dishonest;
 mod edges;
 mod estimates;
 mod failing;

@@ -28,7 +28,7 @@ const MAX_PER_VARIANT: usize = 6;
 
 /// A kind of forgery.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Lie {
+pub enum Lie {
     Owners,
     Results,
     Stop,
