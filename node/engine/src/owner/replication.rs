@@ -34,6 +34,8 @@ use uncommitted::Uncommitted;
 
 /// Maximum number of jobs whose new owners are remembered.
 const MAX_MOVED: usize = 256;
+/// Maximum number of rolled-back updates whose last term is remembered.
+const MAX_ROLLED_BACK: usize = 256;
 
 /// The state of replication: which nodes share this node's jobs, and which changes they have stored.
 #[derive(Default)]
@@ -50,6 +52,9 @@ pub(super) struct Replication {
     absent: SortedMap<NodeId, Time>,
     /// The last known head of each job whose record this node has passed to others.
     moved: SortedMap<JobId, JobReplica>,
+    /// The last term of each rolled-back update whose record is deleted. Hosts may know that term, so a record in
+    /// which other owners have completed the update must continue in a later one.
+    rolled_back_terms: SortedMap<JobId, u32>,
     /// The jobs that were recently handed over because of a missing route, and when.
     unrouted: SortedMap<JobId, Time>,
     /// Whether a handover is waiting to be retried.
@@ -72,6 +77,12 @@ impl Replication {
         self.replicator.drop_job(job.id);
         self.uncommitted.take(job.id, |_| true);
         self.submits.take(job.id);
+        if job.is_rolled_back() && job.is_stopping() {
+            if self.rolled_back_terms.len() == MAX_ROLLED_BACK {
+                self.rolled_back_terms.pop_first();
+            }
+            self.rolled_back_terms.insert(job.id, job.term);
+        }
     }
 
     pub(super) const fn co_owners(&self) -> &CoOwners {

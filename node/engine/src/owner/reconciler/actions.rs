@@ -70,7 +70,7 @@ impl Owner {
                 complete: true,
                 ..job.update
             };
-            if self.discard_rollback(id, ctx).is_none() {
+            if !self.discard_rollback(id, ctx) {
                 self.note_update(id, progress, ctx);
                 self.fill_soon(id, ctx);
             }

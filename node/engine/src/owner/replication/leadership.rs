@@ -153,6 +153,7 @@ impl Owner {
             .map(|it| it.term)
             .max(self.replication.moved(id).map(|it| it.term));
         self.forget(id, ctx);
+        let term = term.max(self.replication.rolled_back_terms.remove(&id));
         self.replication.forget_moved(id);
         job.durable = true;
 

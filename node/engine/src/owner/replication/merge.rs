@@ -98,7 +98,7 @@ impl Owner {
         );
     }
 
-    fn take_copy(&mut self, from: NodeId, mut copy: JobReplica, ctx: &mut Ctx<'_>) -> Answer {
+    fn take_copy(&mut self, from: NodeId, copy: JobReplica, ctx: &mut Ctx<'_>) -> Answer {
         let id = copy.job;
         let actor = copy.actor.unwrap_or(from);
         let known = self.jobs.get(&id).map(|job| job.term);
@@ -106,7 +106,7 @@ impl Owner {
             tracing::warn!(job = %id, ?from, term = copy.term, "ignoring job replica with an implausible term");
             return Answer::Nothing;
         }
-        if self.overrule_rollback(from, &mut copy, ctx) {
+        if self.overrule_rollback(from, &copy, ctx) {
             return Answer::Owing;
         }
         if !self.jobs.contains(&id) {

@@ -17,16 +17,12 @@ impl Owner {
     pub(super) fn overrule_rollback(
         &mut self,
         from: NodeId,
-        copy: &mut JobReplica,
+        copy: &JobReplica,
         ctx: &mut Ctx<'_>,
     ) -> bool {
         let id = copy.job;
         if copy.update.complete && !copy.stopping {
-            let term = self.discard_rollback(id, ctx);
-            if copy.actor == Some(ctx.me) {
-                // Hosts may know the term of the discarded record.
-                copy.term = copy.term.max(term.unwrap_or(0));
-            }
+            self.discard_rollback(id, ctx);
             return false;
         }
         let is_current = |job: &Job| job.update.complete && !job.is_stopping();
@@ -51,12 +47,8 @@ impl Owner {
     }
 
     /// Another owner has completed this update. Drops any record that a rollback stopped it, so that this node can
-    /// take the completed record instead. Returns the term of the dropped record.
-    pub(in crate::owner) fn discard_rollback(
-        &mut self,
-        id: JobId,
-        ctx: &mut Ctx<'_>,
-    ) -> Option<u32> {
+    /// take the completed record instead. Returns whether it dropped a record.
+    pub(in crate::owner) fn discard_rollback(&mut self, id: JobId, ctx: &mut Ctx<'_>) -> bool {
         if self
             .replication
             .moved(id)
@@ -73,13 +65,14 @@ impl Owner {
             );
         }
         let job = self.jobs.get(&id);
-        let job = job.filter(|job| job.is_rolled_back() && job.is_stopping())?;
-        let term = job.term;
+        let Some(job) = job.filter(|job| job.is_rolled_back() && job.is_stopping()) else {
+            return false;
+        };
         if job.actor == ctx.me {
             emit_completed(job, ctx);
         }
         self.forget(id, ctx);
-        Some(term)
+        true
     }
 
     /// Corrects a sender that is rolling back an update which is complete here. It must learn that before it stops the

@@ -6,6 +6,7 @@ use starling_wire::replicas::{JobHead, JobReplica, MAX_OWNERS};
 
 use super::Answer;
 use crate::context::Ctx;
+use crate::epoch;
 use crate::job::Job;
 use crate::owner::Owner;
 use crate::saved;
@@ -54,10 +55,10 @@ impl Owner {
         &mut self,
         from: NodeId,
         actor: NodeId,
-        copy: JobReplica,
+        mut copy: JobReplica,
         ctx: &mut Ctx<'_>,
     ) -> Answer {
-        let (id, term) = (copy.job, copy.term);
+        let id = copy.job;
         if self.replication.has_tombstone(id) {
             return Answer::Finished;
         }
@@ -71,6 +72,12 @@ impl Owner {
         if !self.may_hold(head, ctx) {
             return Answer::Unknown;
         }
+        let rolled_back = self.replication.rolled_back_terms.remove(&id);
+        let later_term = rolled_back.filter(|term| *term > copy.term);
+        if let Some(last) = later_term {
+            copy.term = epoch::next_term(last, actor, &head.owners);
+        }
+        let term = copy.term;
         // This node may have acted for it before a restart, and its disk has lost the record.
         let acted = actor == ctx.me;
         self.hold_copy(&copy, head, if acted { from } else { actor }, ctx);
@@ -81,6 +88,10 @@ impl Owner {
         if acted {
             self.act_again(id, term, ctx);
         } else {
+            if later_term.is_some() {
+                // The acting owner continues after this term, and tells the hosts.
+                self.replication.send_head(actor, id);
+            }
             self.watch_actor(id, ctx);
         }
         Answer::Taken
