@@ -89,7 +89,7 @@ impl Owner {
             self.act_again(id, term, ctx);
         } else {
             if later_term.is_some() {
-                // The acting owner continues after this term, and tells the hosts.
+                // The acting owner continues after this term, and informs the hosts.
                 self.replication.send_head(actor, id);
             }
             self.watch_actor(id, ctx);
