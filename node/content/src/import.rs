@@ -1,16 +1,23 @@
 //! Imports a byte stream that can be read only once. A tar archive is split at the start and end of the data of each
-//! large member, so that two archives with a common layer share its chunks.
+//! large member, so that two archives with a common layer share its chunks. Among small members the hash of a header
+//! decides where it is split. A new member then changes one chunk, and does not shift all later ones.
 
 use std::io;
 
 use starling_types::Digest;
 
 use crate::list::{CHUNK, Chunk, Kind, List, MAX_CHUNKS};
-use crate::member::BLOCK;
+use crate::member::{BLOCK, padding};
 use crate::{ContentError, Store, digest};
 
 /// Minimum size of a member that gets its own chunks, in bytes.
 pub(crate) const MIN_SPLIT_SIZE: u64 = 64 << 10;
+/// Mean distance between two boundaries among small members, in bytes.
+const SPACING: u64 = 128 << 10;
+/// The distance doubles after this number of boundaries, so that the largest volumes stay within [`MAX_CHUNKS`].
+const BOUNDARIES_PER_SPACING: u32 = 50_000;
+/// Minimum size of a chunk that ends at such a boundary, in bytes. Many members can have equal headers.
+const MIN_CHUNK: usize = 16 << 10;
 
 /// Writes a stream to a store. Dropping an unfinished import removes the chunks that nothing else refers to.
 #[derive(Debug)]
@@ -36,8 +43,8 @@ impl Import {
         Self {
             store: store.clone(),
             splitter: Splitter {
-                buffer: Vec::new(),
                 at: Position::Unstructured,
+                ..Splitter::default()
             },
             chunks: Vec::new(),
         }
@@ -67,6 +74,20 @@ impl Import {
 
     pub(crate) fn chunks(&self) -> &[Chunk] {
         &self.chunks
+    }
+
+    /// The number of bytes in the current chunk.
+    pub(crate) const fn buffered(&self) -> usize {
+        self.splitter.buffer.len()
+    }
+
+    /// Appends the header of a member with `size` bytes of data, and ends the chunk if the header is a boundary.
+    pub(crate) fn begin_member(&mut self, header: &[u8], size: u64) -> Result<(), ContentError> {
+        self.push(header)?;
+        if self.splitter.is_boundary(digest(header), size) {
+            self.cut()?;
+        }
+        Ok(())
     }
 
     /// Ends the current chunk.
@@ -139,6 +160,8 @@ impl Drop for Import {
 struct Splitter {
     buffer: Vec<u8>,
     at: Position,
+    /// The number of boundaries among small members so far.
+    boundaries: u32,
 }
 
 /// The position of the next byte in a tar archive.
@@ -146,8 +169,13 @@ struct Splitter {
 enum Position {
     /// In a member's header, with the number of header bytes at the end of the buffer.
     Header(usize),
-    /// In a member's data, with the remaining data bytes and the length of the padding that follows.
-    Data(u64, usize),
+    /// In a member's data.
+    Data {
+        /// The remaining bytes.
+        left: u64,
+        /// The size of the data.
+        size: u64,
+    },
     /// In the padding, with the remaining bytes.
     Padding(usize),
     /// The stream is not parsed as an archive, and is split by size only.
@@ -167,7 +195,7 @@ impl Splitter {
             let room = CHUNK - self.buffer.len();
             let until = match self.at {
                 Position::Header(have) => BLOCK - have,
-                Position::Data(left, _) => usize::try_from(left).unwrap_or(usize::MAX),
+                Position::Data { left, .. } => usize::try_from(left).unwrap_or(usize::MAX),
                 Position::Padding(left) => left,
                 Position::Unstructured => room,
             };
@@ -182,6 +210,17 @@ impl Splitter {
                 );
             }
         }
+    }
+
+    /// Whether a chunk ends after a header with this hash. The probability is proportional to the member's size.
+    fn is_boundary(&mut self, header: Digest, size: u64) -> bool {
+        let spacing = SPACING << (self.boundaries / BOUNDARIES_PER_SPACING).min(4);
+        let [a, b, c, ..] = header.0;
+        let draw = u64::from(u32::from_le_bytes([a, b, c, 0])) % spacing;
+        let is_boundary =
+            self.buffer.len() >= MIN_CHUNK && draw < size.saturating_add(BLOCK as u64);
+        self.boundaries += u32::from(is_boundary);
+        is_boundary
     }
 
     /// Advances by `count` bytes. Returns whether a chunk ends there.
@@ -199,35 +238,28 @@ impl Splitter {
                     .len()
                     .checked_sub(BLOCK)
                     .map(|at| &self.buffer[at..]);
-                match header.and_then(size_of_member) {
-                    None => {
-                        self.at = Position::Unstructured;
-                        false
-                    }
-                    Some(0) => {
-                        self.at = Position::Header(0);
-                        false
-                    }
-                    Some(size) => {
-                        let over = usize::try_from(size % BLOCK as u64).unwrap_or(0);
-                        self.at = Position::Data(size, (BLOCK - over) % BLOCK);
-                        size >= MIN_SPLIT_SIZE
-                    }
-                }
+                let Some((header, size)) = header.zip(header.and_then(size_of_member)) else {
+                    self.at = Position::Unstructured;
+                    return false;
+                };
+                let hash = digest(header);
+                self.at = match size {
+                    0 => Position::Header(0),
+                    _ => Position::Data { left: size, size },
+                };
+                size >= MIN_SPLIT_SIZE || self.is_boundary(hash, size)
             }
-            Position::Data(left, padding) => {
+            Position::Data { left, size } => {
                 *left -= count as u64;
                 if *left > 0 {
                     return false;
                 }
-                let padding = *padding;
-                self.at = if padding == 0 {
-                    Position::Header(0)
-                } else {
-                    Position::Padding(padding)
+                let size = *size;
+                self.at = match padding(size).len() {
+                    0 => Position::Header(0),
+                    padding => Position::Padding(padding),
                 };
-                // End the last chunk of a large member. A small member's data stays with its header.
-                self.buffer.len() as u64 >= MIN_SPLIT_SIZE
+                size >= MIN_SPLIT_SIZE
             }
             Position::Padding(left) => {
                 *left -= count;
@@ -336,6 +368,17 @@ mod tests {
         drop(import);
         assert_eq!(store.fill().0, before);
         assert!(names.iter().all(|name| store.is_whole(*name)));
+    }
+
+    #[test]
+    fn a_new_small_member_changes_few_chunks() {
+        let members = (0..3_000).map(|n| member(&format!("m{n}"), &[n as u8; 4_000]));
+        let before = members.collect::<Vec<_>>().concat();
+        let after = [member("new", &[1; 3_000]), before.clone()].concat();
+        let known = cut(&before, 4096);
+        let chunks = cut(&after, 4096);
+        let new = chunks.iter().filter(|chunk| !known.contains(chunk));
+        assert!(new.map(Vec::len).sum::<usize>() <= CHUNK);
     }
 
     proptest! {

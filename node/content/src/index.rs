@@ -21,6 +21,8 @@ struct ListEntry {
     missing: usize,
     /// Number of active holds.
     holds: u32,
+    /// Whether it is removed as soon as it is neither held nor pinned.
+    is_discarded: bool,
 }
 
 /// A chunk that a stored list or an import refers to.
@@ -91,6 +93,7 @@ impl Index {
             used,
             missing,
             holds: 0,
+            is_discarded: false,
         };
         self.lists.insert(name, entry);
         true
@@ -163,6 +166,22 @@ impl Index {
     /// Ends the period after its last use in which a content is not evicted.
     pub(crate) fn expire(&mut self, name: Digest, now: SystemTime) {
         self.used(name, now.checked_sub(EVICTION_DELAY).unwrap_or(now));
+    }
+
+    pub(crate) fn set_discarded(&mut self, name: Digest, is_discarded: bool) {
+        if let Some(entry) = self.lists.get_mut(&name) {
+            entry.is_discarded = is_discarded;
+        }
+    }
+
+    /// Whether a content was discarded, and nothing needs it any more.
+    pub(crate) fn is_garbage(&self, name: Digest) -> bool {
+        let entry = self.lists.get(&name);
+        entry.is_some_and(|entry| entry.is_discarded && entry.holds == 0) && !self.is_pinned(name)
+    }
+
+    pub(crate) fn is_pinned(&self, name: Digest) -> bool {
+        self.pinned.contains(&name)
     }
 
     pub(crate) fn hold(&mut self, name: Digest, more: bool) {

@@ -17,6 +17,7 @@ mod archive;
 mod beneath;
 mod changes;
 mod destination;
+mod draft;
 mod expand;
 mod extents;
 mod glob;

@@ -131,7 +131,7 @@ fn make_sparse(header: &mut Header, extents: &Extents) -> Vec<u8> {
 
 /// The zeros that fill the last block of `len` bytes of data.
 pub(crate) fn padding(len: u64) -> &'static [u8] {
-    &END[..(len.next_multiple_of(BLOCK as u64) - len) as usize]
+    &END[..(len.wrapping_neg() % BLOCK as u64) as usize]
 }
 
 /// Extended attributes, by name.

@@ -52,6 +52,8 @@ pub enum Pass {
 pub struct Snapshot {
     store: Store,
     root: PathBuf,
+    /// The name of the root in the archive.
+    top: &'static str,
     holes: Holes,
     changes: Changes,
     staging: Staging,
@@ -69,6 +71,8 @@ struct Node {
     is_reliable: bool,
     /// The last pass that found it.
     pass: u32,
+    /// Whether it is a file with several names.
+    has_links: bool,
     attributes: Attributes,
     body: Body,
 }
@@ -80,11 +84,49 @@ enum Body {
     File(Staged),
 }
 
+/// Makes the headers of one archive, in its order.
+struct Headers {
+    top: &'static str,
+    holes: Holes,
+    /// The first names of the files that have several.
+    first_names: HashMap<Inode, PathBuf>,
+}
+
+impl Headers {
+    /// The header of the next member, and the size of its data if it is a regular file.
+    fn next(
+        &mut self,
+        path: &Path,
+        inode: Inode,
+        node: &Node,
+    ) -> io::Result<(Vec<u8>, Option<u64>)> {
+        let name = Path::new(self.top).join(path);
+        let header = |member: Member<'_>| node.attributes.header(&name, member);
+        let staged = match &node.body {
+            Body::Directory => return Ok((header(Member::Directory)?, None)),
+            Body::Symlink(target) => return Ok((header(Member::Symlink(target))?, None)),
+            Body::File(staged) => staged,
+        };
+        if let Some(first) = self.first_names.get(&inode) {
+            return Ok((header(Member::HardLink(first))?, None));
+        }
+        if node.has_links {
+            self.first_names.insert(inode, name.clone());
+        }
+        let extents = match self.holes {
+            Holes::Keep => staged.extents.clone(),
+            Holes::Fill => Extents::dense(staged.extents.len),
+        };
+        Ok((header(Member::File(&extents))?, Some(extents.bytes())))
+    }
+}
+
 impl Snapshot {
-    /// Starts an empty snapshot of `root`. Setting `cancelled` makes a call that is in progress fail promptly.
+    /// Starts an empty snapshot of `root`, which its archive calls `top`. Setting `cancelled` makes a call that is in progress fail promptly.
     pub fn new(
         store: &Store,
         root: &Path,
+        top: &'static str,
         holes: Holes,
         cancelled: Arc<AtomicBool>,
     ) -> Result<Self, ContentError> {
@@ -94,6 +136,7 @@ impl Snapshot {
                 staging: Staging::new(store, File::open(root)?, holes, cancelled)?,
                 store: store.clone(),
                 root: root.to_owned(),
+                top,
                 holes,
                 paths: Vec::new(),
                 nodes: HashMap::new(),
@@ -120,6 +163,8 @@ impl Snapshot {
         self.passes += 1;
         let start = SystemTime::now();
         let (mut paths, mut pass) = (Vec::new(), Pass::Unchanged);
+        self.staging.is_drafting = self.passes == 1 && self.staging.idle == IdleFiles::Stored;
+        let mut headers = self.headers();
         let is_complete = walk(&root, &mut |found| {
             check(&self.staging.cancelled)?;
             if paths.len() >= MAX_MEMBERS {
@@ -127,9 +172,13 @@ impl Snapshot {
                 return Err(ContentError::unfit(&root, problem).into());
             }
             pass = pass.max(self.visit(found, start, is_frozen)?);
+            if self.staging.is_drafting {
+                self.add_to_draft(found, &mut headers)?;
+            }
             paths.push((found.path.to_owned(), found.inode()));
             Ok(())
         })?;
+        self.staging.close_draft()?;
         if !is_complete {
             pass = Pass::Disturbed;
         } else if paths != self.paths {
@@ -140,6 +189,28 @@ impl Snapshot {
             self.nodes.retain(|_, node| node.pass == self.passes);
         }
         Ok(pass)
+    }
+
+    fn headers(&self) -> Headers {
+        Headers {
+            top: self.top,
+            holes: self.holes,
+            first_names: HashMap::new(),
+        }
+    }
+
+    fn add_to_draft(&mut self, found: &Found<'_>, headers: &mut Headers) -> io::Result<()> {
+        let Some(node) = self.nodes.get_mut(&found.inode()) else {
+            return Ok(());
+        };
+        let (header, size) = headers.next(found.path, found.inode(), node)?;
+        let data = match &mut node.body {
+            Body::File(staged) if size.is_some() => Some(staged),
+            _ => None,
+        };
+        Ok(self
+            .staging
+            .add_to_draft(&header, size.unwrap_or(0), data)?)
     }
 
     fn visit(&mut self, found: &Found<'_>, start: SystemTime, is_frozen: bool) -> io::Result<Pass> {
@@ -176,6 +247,7 @@ impl Snapshot {
         let node = Node {
             attributes: Attributes::of(meta, file.as_ref())?,
             pass: self.passes,
+            has_links: meta.is_file() && meta.nlink() > 1,
             stamp,
             is_reliable,
             body,
@@ -191,21 +263,25 @@ impl Snapshot {
         })
     }
 
-    /// Writes the state of the last pass to the store, as a tar archive of a directory named `top`.
-    pub fn finish(mut self, top: &str) -> Result<(Digest, List), ContentError> {
+    /// Writes the state of the last pass to the store, as a tar archive.
+    pub fn finish(mut self) -> Result<(Digest, List), ContentError> {
         self.staging.release_retired();
         let mut archive = Import::manual(&self.store);
-        self.write(top, &mut archive, |_, _, staged, to| {
-            self.staging.write(staged, to)
-        })?;
+        let mut draft = self.staging.draft_reader();
+        self.write(
+            &mut archive,
+            |to, header, size| Ok(to.begin_member(header, size)?),
+            |_, _, staged, to| self.staging.write(staged, &mut draft, to),
+        )?;
         archive.finish()
     }
 
     /// Writes the same archive without the store. The cause of an error has the kind `ResourceBusy` if a file that was
     /// left in place has changed.
-    pub fn stream(mut self, top: &str, mut to: impl Write) -> Result<(), ContentError> {
+    pub fn stream<W: Write>(mut self, mut to: W) -> Result<(), ContentError> {
         self.staging.release_retired();
-        self.write(top, &mut to, |(path, inode), node, staged, to| {
+        let begin = |to: &mut W, header: &[u8], _| to.write_all(header);
+        self.write(&mut to, begin, |(path, inode), node, staged, to| {
             if !staged.is_in_place() {
                 return self.staging.stream(staged, None, to);
             }
@@ -231,36 +307,26 @@ impl Snapshot {
         })
     }
 
-    /// Writes an archive. `data` writes the data of each file.
+    /// Writes an archive. `begin` writes each header, given the size of the data, and `data` writes the data of each file.
     fn write<W: Write>(
         &self,
-        top: &str,
         to: &mut W,
-        data: impl Fn(&(PathBuf, Inode), &Node, &Staged, &mut W) -> io::Result<()>,
+        begin: impl Fn(&mut W, &[u8], u64) -> io::Result<()>,
+        mut data: impl FnMut(&(PathBuf, Inode), &Node, &Staged, &mut W) -> io::Result<()>,
     ) -> Result<(), ContentError> {
-        let mut first_names = HashMap::new();
+        let mut headers = self.headers();
         for found @ (path, inode) in &self.paths {
             let Some(node) = self.nodes.get(inode) else {
                 continue;
             };
-            let first: &PathBuf = first_names.entry(inode).or_insert(path);
-            let header =
-                |member: Member<'_>| node.attributes.header(&Path::new(top).join(path), member);
-            let written = check(&self.staging.cancelled).and_then(|()| match &node.body {
-                Body::Directory => to.write_all(&header(Member::Directory)?),
-                Body::Symlink(target) => to.write_all(&header(Member::Symlink(target))?),
-                Body::File(_) if first != path => {
-                    to.write_all(&header(Member::HardLink(&Path::new(top).join(first)))?)
-                }
-                Body::File(staged) => {
-                    let extents = match self.holes {
-                        Holes::Keep => staged.extents.clone(),
-                        Holes::Fill => Extents::dense(staged.extents.len),
-                    };
-                    to.write_all(&header(Member::File(&extents))?)?;
+            let written = check(&self.staging.cancelled).and_then(|()| {
+                let (header, size) = headers.next(path, *inode, node)?;
+                begin(to, &header, size.unwrap_or(0))?;
+                if let (Some(size), Body::File(staged)) = (size, &node.body) {
                     data(found, node, staged, to)?;
-                    to.write_all(padding(extents.bytes()))
+                    to.write_all(padding(size))?;
                 }
+                Ok(())
             });
             written.map_err(|error| ContentError::from_io("pack", self.root.join(path), error))?;
         }
@@ -292,7 +358,8 @@ mod tests {
         sparse.set_len(9 << 20).unwrap();
         let snapshot = |bound, holes, idle| {
             let store = Store::open(&cache.path().join(format!("{bound}")), bound).unwrap();
-            let mut snapshot = Snapshot::new(&store, dir.path(), holes, Arc::default()).unwrap();
+            let mut snapshot =
+                Snapshot::new(&store, dir.path(), "v", holes, Arc::default()).unwrap();
             snapshot.set_idle_files(idle);
             snapshot.update(false).unwrap();
             // The files are too new to count as idle.
@@ -311,7 +378,7 @@ mod tests {
             let (store, stored) = snapshot(1 << 30, holes, IdleFiles::Stored);
             let expected = Vec::from_iter(
                 stored
-                    .finish("v")
+                    .finish()
                     .unwrap()
                     .1
                     .chunks
@@ -320,17 +387,17 @@ mod tests {
             );
             for idle in [IdleFiles::InPlace, IdleFiles::Copied] {
                 let mut bytes = Vec::new();
-                snapshot(0, holes, idle).1.stream("v", &mut bytes).unwrap();
+                snapshot(0, holes, idle).1.stream(&mut bytes).unwrap();
                 assert!(bytes == expected, "{holes:?} {idle:?}");
             }
         }
         let [in_place, copied] =
             [IdleFiles::InPlace, IdleFiles::Copied].map(|it| snapshot(0, Holes::Keep, it).1);
         sparse.set_len(10 << 20).unwrap();
-        let error = in_place.stream("v", io::sink()).unwrap_err();
+        let error = in_place.stream(io::sink()).unwrap_err();
         assert!(
             matches!(error, ContentError::Io { source, .. } if source.kind() == io::ErrorKind::ResourceBusy)
         );
-        copied.stream("v", io::sink()).unwrap();
+        copied.stream(io::sink()).unwrap();
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! | file | kept as | cost of reading it again |
 //! | --- | --- | --- |
-//! | small | a range of one temporary file | negligible |
+//! | small | a part of the [`Draft`] | negligible |
+//! | small, and read after the first pass | a range of one temporary file | negligible |
 //! | large and idle | chunks in the store, usually those of the previous snapshot | hashing all of it |
 //! | large and busy | a reflink | independent of its data |
 //! | the same without reflinks | a temporary copy | comparing all of it, and writing the blocks that differ |
@@ -20,10 +21,11 @@ use std::thread;
 
 use rustix::fs::{Mode, OFlags, ioctl_ficlone, openat};
 
+use crate::draft::{Draft, DraftReader, Position};
 use crate::extents::{Extents, WINDOW, read_padded, read_window};
 use crate::import::MIN_SPLIT_SIZE;
 use crate::snapshot::Holes;
-use crate::{Import, Store};
+use crate::{ContentError, Import, Store};
 
 /// Maximum number of reflinks and temporary copies. Each holds a file descriptor.
 const MAX_COPIES: usize = 200;
@@ -61,10 +63,13 @@ impl Staged {
 #[derive(Debug)]
 enum Location {
     InPlace,
+    /// Just read, and about to join the draft.
+    Memory(Vec<u8>),
+    Draft(Position),
     /// At this offset of the spool.
     Spool(u64),
     /// One chunk for each window.
-    Store(Import),
+    Store(Box<Import>),
     Reflink(Copy),
     Copy(Copy),
 }
@@ -82,6 +87,9 @@ pub(crate) struct Staging {
     store: Store,
     holes: Holes,
     pub(crate) idle: IdleFiles,
+    draft: Draft,
+    /// Whether small files go to the draft.
+    pub(crate) is_drafting: bool,
     spool: File,
     spooled: u64,
     /// The directory in which reflinks are created; none once that has failed.
@@ -100,6 +108,8 @@ impl Staging {
         cancelled: Arc<AtomicBool>,
     ) -> io::Result<Self> {
         Ok(Self {
+            draft: Draft::new(store),
+            is_drafting: false,
             spool: store.temporary_file()?,
             store: store.clone(),
             holes,
@@ -127,7 +137,10 @@ impl Staging {
         let mut extents = Extents::of(file, len)?;
         if len < MIN_SPLIT_SIZE {
             let extents = Extents::dense(len);
-            let location = self.add_to_spool(file, &extents)?;
+            let location = match self.is_drafting {
+                true => Location::Memory(read_window(file, &extents.ranges)?),
+                false => self.add_to_spool(file, &extents)?,
+            };
             return Ok(Staged { extents, location });
         }
         if self.holes == Holes::Fill {
@@ -149,7 +162,9 @@ impl Staging {
         };
         let location = match location {
             Some(location) => location,
-            None if self.idle == IdleFiles::Stored => Location::Store(self.chunks(file, &extents)?),
+            None if self.idle == IdleFiles::Stored => {
+                Location::Store(Box::new(self.chunks(file, &extents)?))
+            }
             None if is_busy && self.store.has_disk_space(extents.bytes()) => {
                 self.add_to_spool(file, &extents)?
             }
@@ -165,6 +180,34 @@ impl Staging {
             update(&copy.file, file, &extents, &self.cancelled)?;
         }
         Ok(Staged { extents, location })
+    }
+
+    /// Appends a member to the draft. `data` is the file whose `size` bytes follow the header.
+    pub(crate) fn add_to_draft(
+        &mut self,
+        header: &[u8],
+        size: u64,
+        data: Option<&mut Staged>,
+    ) -> Result<(), ContentError> {
+        let Some(Staged { location, .. }) = data else {
+            return self.draft.add_small(header, &[]).map(drop);
+        };
+        match location {
+            Location::Memory(bytes) => {
+                *location = Location::Draft(self.draft.add_small(header, bytes)?);
+                Ok(())
+            }
+            _ => self.draft.add_large(header, size),
+        }
+    }
+
+    pub(crate) fn close_draft(&mut self) -> Result<(), ContentError> {
+        self.is_drafting = false;
+        self.draft.close()
+    }
+
+    pub(crate) const fn draft_reader(&self) -> DraftReader<'_> {
+        self.draft.reader()
     }
 
     fn add_to_spool(&mut self, file: &File, extents: &Extents) -> io::Result<Location> {
@@ -249,16 +292,26 @@ impl Staging {
     }
 
     /// Appends the data of a file to an archive. A large file starts and ends at a chunk boundary.
-    pub(crate) fn write(&self, staged: &Staged, to: &mut Import) -> io::Result<()> {
+    pub(crate) fn write(
+        &self,
+        staged: &Staged,
+        draft: &mut DraftReader<'_>,
+        to: &mut Import,
+    ) -> io::Result<()> {
         let Staged { extents, location } = staged;
         let read;
-        let chunks = match location {
+        let chunks: &Import = match location {
+            Location::Draft(position) => {
+                return Ok(draft.copy(*position, extents.len as usize, to)?);
+            }
             Location::Spool(offset) => {
                 let mut bytes = vec![0; extents.len as usize];
                 self.spool.read_exact_at(&mut bytes, *offset)?;
                 return Ok(to.push(&bytes)?);
             }
-            Location::InPlace => return Err(io::ErrorKind::Unsupported.into()),
+            Location::InPlace | Location::Memory(_) => {
+                return Err(io::ErrorKind::Unsupported.into());
+            }
             Location::Store(chunks) => chunks,
             Location::Reflink(copy) | Location::Copy(copy) => {
                 read = self.chunks(&copy.file, extents)?;

@@ -64,7 +64,7 @@ impl Drop for Hold {
     fn drop(&mut self) {
         let mut index = self.shared.index();
         index.hold(self.name, false);
-        if self.is_excerpt && !index.is_held(self.name) {
+        if (self.is_excerpt && !index.is_held(self.name)) || index.is_garbage(self.name) {
             self.shared.remove(&mut index, self.name);
         } else if self.is_transient {
             index.expire(self.name, SystemTime::now());
@@ -458,6 +458,38 @@ impl Store {
         self.shared.remove(&mut index, name);
     }
 
+    /// Removes a content with its last hold, unless it is pinned or is used again.
+    pub fn discard(&self, name: Digest) {
+        let mut index = self.shared.index();
+        index.set_discarded(name, true);
+        if index.is_garbage(name) {
+            self.shared.remove(&mut index, name);
+        }
+    }
+
+    /// Whether a content is among those of the last call of [`Store::pin`].
+    pub fn is_pinned(&self, name: Digest) -> bool {
+        self.shared.index().is_pinned(name)
+    }
+
+    /// Evicts unused contents while the store is larger than the free space of its disk. Tasks write to that disk too, and
+    /// cannot evict anything.
+    pub fn leave_space(&self) {
+        let shared = &*self.shared;
+        let Ok(mut free) = (shared.left)(&shared.dir) else {
+            return;
+        };
+        let mut index = shared.index();
+        while index.bytes > free
+            && let Some(name) = index.eviction_candidate(SystemTime::now())
+            && !index.retained.contains(&name)
+        {
+            let before = index.bytes;
+            shared.remove(&mut index, name);
+            free += before - index.bytes;
+        }
+    }
+
     /// Returns the total size of the stored chunks and the size limit, in bytes.
     pub fn fill(&self) -> (u64, u64) {
         (self.shared.index().bytes, self.shared.bound)
@@ -474,6 +506,7 @@ impl Store {
     fn touch(&self, index: &mut Index, name: Digest) {
         let now = SystemTime::now();
         index.used(name, now);
+        index.set_discarded(name, false);
         // The list's mtime persists the last-use time. If setting it fails, the content may be evicted earlier.
         if let Ok(file) = File::options()
             .append(true)
@@ -647,6 +680,45 @@ mod tests {
         assert!(store.is_whole(two.name()) && store.is_whole(a.name()));
         drop(two);
         assert_eq!(store.fill().0, 400);
+    }
+
+    #[test]
+    fn discarded_content_is_removed_once_nothing_needs_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), 1 << 30).unwrap();
+        let contents = [1, 2, 3, 4].map(|n| crate::pack_bytes(vec![n; 400]));
+        for content in &contents {
+            put(&store, content).unwrap();
+        }
+        let [unused, held, pinned, reused] = contents.map(|content| content.name());
+        let holds = [store.hold(held), store.hold(reused)];
+        store.pin([pinned].into());
+        for name in [unused, held, pinned, reused] {
+            store.discard(name);
+        }
+        assert!(!store.is_whole(unused) && store.is_whole(held));
+        drop(store.hold(reused));
+        drop(holds);
+        assert!(!store.is_whole(held) && store.is_whole(pinned) && store.is_whole(reused));
+    }
+
+    #[test]
+    fn unused_content_takes_at_most_half_of_the_available_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let contents = [1, 2, 3, 4].map(|n| crate::pack_bytes(vec![n; 400]));
+        let store = Store::open(dir.path(), 1 << 30).unwrap();
+        for content in &contents {
+            put(&store, content).unwrap();
+        }
+        // A task has filled the disk. Opening evicts nothing, because the contents are recent.
+        let store = Store::open_on(dir.path(), 1 << 30, |_| Ok(100)).unwrap();
+        for (content, hours) in contents.iter().zip([4, 3, 2, 1]) {
+            age(&store, content, hours);
+        }
+        store.pin([contents[0].name()].into());
+        store.leave_space();
+        let kept = contents.map(|content| store.is_whole(content.name()));
+        assert_eq!(kept, [true, false, false, true]);
     }
 
     /// Free space of a simulated disk that has 1000 bytes beyond the reserve.

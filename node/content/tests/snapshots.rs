@@ -56,7 +56,7 @@ impl Bench {
     }
 
     fn snapshot(&self, holes: Holes) -> Snapshot {
-        Snapshot::new(&self.store, &self.at(""), holes, Arc::default()).unwrap()
+        Snapshot::new(&self.store, &self.at(""), "volume", holes, Arc::default()).unwrap()
     }
 
     fn capture(&self, holes: Holes) -> Result<(Vec<u8>, Hold), ContentError> {
@@ -66,7 +66,7 @@ impl Bench {
     }
 
     fn finish(&self, snapshot: Snapshot) -> Result<(Vec<u8>, Hold), ContentError> {
-        let (name, list) = snapshot.finish("volume")?;
+        let (name, list) = snapshot.finish()?;
         let chunks: Vec<_> = list
             .chunks
             .iter()
@@ -217,6 +217,32 @@ fn only_new_chunks_count_against_the_cache() {
     // Released generations are evicted at once.
     drop((first, unchanged, changed));
     bench.capture(Holes::Keep).unwrap();
+}
+
+/// The bytes that this thread has written so far.
+fn written() -> u64 {
+    let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
+    let line = counters
+        .lines()
+        .find_map(|line| line.strip_prefix("wchar: "));
+    line.unwrap().parse().unwrap()
+}
+
+#[test]
+fn one_new_small_file_stores_and_writes_little() {
+    let bench = Bench::new(1 << 30);
+    for number in 0..4_000 {
+        bench.fill(&format!("m{number:04}"), 0, 4_000, 0);
+    }
+    bench.fill("m2000-large", 0, 100_000, 0);
+    fs::hard_link(bench.at("m0000"), bench.at("m3000-link")).unwrap();
+    let _first = bench.capture(Holes::Keep).unwrap();
+    bench.fill("m1000-new", 0, 3_000, 0);
+    let (stored_before, written_before) = (bench.store.fill().0, written());
+    let (bytes, _second) = bench.capture(Holes::Keep).unwrap();
+    assert!(bench.store.fill().0 - stored_before <= 3 * MIB);
+    assert!(written() - written_before <= 5 * MIB);
+    assert_eq!(tree(&bench.unpacked(&bytes)), tree(&bench.at("")));
 }
 
 #[test]

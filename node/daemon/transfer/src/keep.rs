@@ -30,15 +30,33 @@ const MAX_EARLIER_FILES: u64 = 1 << 20;
 pub fn keep(contents: Contents) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut not_before: SortedMap<JobId, Instant> = SortedMap::new();
+        let mut generations = SortedSet::new();
         let mut pace = contents.shared.handle.pace();
         loop {
-            if let Ok((mut pins, owned)) = contents.shared.handle.read(needed).await {
+            if let Ok(inputs) = contents.shared.handle.read(inputs_for_retry).await {
+                contents.store().retain(inputs);
+            }
+            if let Ok(Needed {
+                mut pins,
+                copies,
+                owned,
+            }) = contents.shared.handle.read(needed).await
+            {
                 let shared = &contents.shared;
                 pins.extend(shared.results.retained(shared.clock.now()));
                 if let Ok(declared) = shared.handle.read(declared_content).await {
                     pins.extend(declared.into_keys());
                 }
                 contents.store().pin(pins);
+                let superseded: Vec<Digest> = generations.difference(&copies).copied().collect();
+                generations = copies;
+                let store = contents.store().clone();
+                let release = move || {
+                    superseded.into_iter().for_each(|name| store.discard(name));
+                    store.leave_space();
+                };
+                // Fails only when the Tokio runtime shuts down.
+                let _ = starling_spawn::spawn_blocking(release).await;
                 not_before.retain(|job, at| owned.contains_key(job) && *at > Instant::now());
                 for (job, files) in owned {
                     if not_before.contains_key(&job) {
@@ -54,9 +72,6 @@ pub fn keep(contents: Contents) -> BoxFuture<'static, ()> {
                         }
                     }
                 }
-            }
-            if let Ok(inputs) = contents.shared.handle.read(inputs_for_retry).await {
-                contents.store().retain(inputs);
             }
             drop(contents.shared.items.trim());
             let store = contents.store().clone();
@@ -219,8 +234,16 @@ fn inputs_for_retry(engine: &Engine) -> SortedSet<Digest> {
         .collect()
 }
 
-/// The content to pin, and the files of the unfinished jobs that this node owns.
-fn needed(engine: &Engine) -> (SortedSet<Digest>, SortedMap<JobId, Vec<JobFile>>) {
+struct Needed {
+    /// The content to pin.
+    pins: SortedSet<Digest>,
+    /// The generations of volumes among it.
+    copies: SortedSet<Digest>,
+    /// The files of the unfinished jobs that this node owns.
+    owned: SortedMap<JobId, Vec<JobFile>>,
+}
+
+fn needed(engine: &Engine) -> Needed {
     let live = engine
         .jobs()
         .filter(|job| !job.state.is_over() && job.spec.contents().next().is_some());
@@ -237,7 +260,11 @@ fn needed(engine: &Engine) -> (SortedSet<Digest>, SortedMap<JobId, Vec<JobFile>>
     let copies = engine.volume_copies().filter(|copy| copy.node == me);
     let copies = copies.chain(engine.older_volume_copies());
     let copies = copies.flat_map(|copy| &copy.parts);
-    let needed = files.map(|file| file.hash);
-    let needed = needed.chain(copies.map(|part| part.content));
-    (needed.collect(), owned)
+    let copies: SortedSet<Digest> = copies.map(|part| part.content).collect();
+    let files = files.map(|file| file.hash);
+    Needed {
+        pins: files.chain(copies.iter().copied()).collect(),
+        copies,
+        owned,
+    }
 }

@@ -13,12 +13,11 @@ use starling_content::{ContentError, Hold, Holes, IdleFiles, List, Pass, Snapsho
 use starling_engine::{Engine, Inside};
 use starling_exec::{FreezeError, VOLUME_ROOT};
 use starling_sorted::{Order as _, SortedSet};
-use starling_spawn::spawn_blocking;
 use starling_wire::{Digest, Epoch, JobId, JobSpec, TaskId, VolumePart};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, timeout};
 
-use super::VolumeTransfers;
+use super::{VolumeTransfers, workers};
 
 /// Maximum time for the command before a copy.
 const BEFORE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -56,6 +55,8 @@ pub(crate) enum CaptureError {
     Disturbed,
     #[error("cannot use a temporary file: {0}")]
     Io(#[from] std::io::Error),
+    #[error("cannot read the volume: {0}")]
+    Thread(std::io::Error),
     #[error("the daemon is shutting down")]
     ShuttingDown,
 }
@@ -129,9 +130,12 @@ impl VolumeTransfers {
             .collect();
         for (id, mut part) in parts {
             if let Frozen::Snapshot(snapshot) = part {
-                part = capture.hold(id, blocking(move || snapshot.finish(VOLUME_ROOT)).await?);
+                part = capture.hold(id, blocking(move || snapshot.finish()).await?);
             }
             if let Frozen::Stored(part, hold) = part {
+                if let Some(previous) = self.data.note_capture(&volumes[id.volume], &part) {
+                    self.store().discard(previous);
+                }
                 all[id.volume].1.push((part, hold));
             }
         }
@@ -206,7 +210,8 @@ impl Capture<'_> {
     ) -> Result<(), CaptureError> {
         let (store, cancelled) = (self.service.store().clone(), Arc::clone(&self.cancelled));
         let mut snapshot =
-            blocking(move || Snapshot::new(&store, &directory, holes, cancelled)).await?;
+            blocking(move || Snapshot::new(&store, &directory, VOLUME_ROOT, holes, cancelled))
+                .await?;
         snapshot.set_idle_files(self.idle);
         self.snapshots.push((id, snapshot));
         Ok(())
@@ -399,7 +404,5 @@ pub(crate) fn before_commands(engine: &Engine, volume: &str) -> Vec<Inside> {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ContentError> + Send + 'static,
 ) -> Result<T, CaptureError> {
-    Ok(spawn_blocking(work)
-        .await
-        .map_err(|_| CaptureError::ShuttingDown)??)
+    Ok(workers::run(work).await.map_err(CaptureError::Thread)??)
 }

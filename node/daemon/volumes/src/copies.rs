@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use starling_content::Store;
+use starling_content::{Hold, Store};
 use starling_engine::{Inside, Unpack, VolumeEffect, VolumeEvent};
 use starling_net::CallReply;
 use starling_peer::content::ContentRequest;
@@ -15,7 +15,7 @@ use starling_transfer::Label;
 use starling_transfer::fetch::next;
 use starling_wire::{Digest, NodeId, VolumePart, codec};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::VolumeTransfers;
 use crate::data::Progress;
@@ -24,7 +24,7 @@ use crate::data::Progress;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for sending one report.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for which a received copy is held before the engine must have pinned it.
+/// Maximum time for which a received copy is held until it is pinned.
 const HOLD_DURATION: Duration = Duration::from_secs(120);
 /// How long a copy that is to be unpacked may make no progress while its missing chunks are fetched.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -231,6 +231,8 @@ impl VolumeTransfers {
             for name in &names {
                 self.contents.fetch(*name, &label).await?;
                 holds.push(self.store().hold_transient(*name));
+                // An equal, earlier generation may have been discarded before the hold.
+                self.contents.fetch(*name, &label).await?;
             }
             self.contents.settle().await?;
             Ok::<_, starling_transfer::FetchError>(holds)
@@ -240,11 +242,7 @@ impl VolumeTransfers {
             let step = tokio::select! {
                 fetched = &mut fetched => match fetched {
                     Ok(holds) => {
-                        // Hold the content until the engine has recorded the copy.
-                        starling_spawn::spawn(async move {
-                            sleep(HOLD_DURATION).await;
-                            drop(holds);
-                        });
+                        starling_spawn::spawn(hold_until_pinned(self.store().clone(), holds));
                         Step::Done
                     }
                     Err(error) => Step::Failed(error.to_string()),
@@ -338,6 +336,15 @@ impl VolumeTransfers {
         } else {
             data.replace_dir(volume, aside, chunks).await
         }
+    }
+}
+
+/// Keeps a received copy until the engine has recorded it.
+async fn hold_until_pinned(store: Store, mut holds: Vec<Hold>) {
+    let deadline = Instant::now() + HOLD_DURATION;
+    while !holds.is_empty() && Instant::now() < deadline {
+        sleep(PROGRESS_INTERVAL).await;
+        holds.retain(|hold| !store.is_pinned(hold.name()));
     }
 }
 

@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use starling_engine::{VolumeCheck, VolumeContent};
 use starling_exec::Executors;
 use starling_sorted::SortedMap;
-use starling_wire::NodeId;
+use starling_wire::{Digest, NodeId, VolumePart};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -35,6 +35,8 @@ pub struct VolumeData {
     executors: Executors,
     /// The outgoing copies, by volume and target node.
     transfers: Arc<Mutex<SortedMap<(String, NodeId), Progress>>>,
+    /// The content of the last capture, by volume and by whether it is the container runtime's.
+    captures: Arc<Mutex<SortedMap<(String, bool), Digest>>>,
     /// The container volumes whose filling was interrupted.
     incomplete: Arc<tokio::sync::Mutex<BTreeSet<String>>>,
 }
@@ -90,7 +92,15 @@ impl VolumeData {
             directories,
             executors,
             transfers: Arc::default(),
+            captures: Arc::default(),
         }
+    }
+
+    /// Records the newest capture of a volume. Returns the content that it supersedes.
+    pub(crate) fn note_capture(&self, volume: &str, part: &VolumePart) -> Option<Digest> {
+        let key = (volume.to_owned(), part.in_engine);
+        let previous = self.captures.lock().insert(key, part.content);
+        previous.filter(|previous| *previous != part.content)
     }
 
     fn transfers(&self) -> MutexGuard<'_, SortedMap<(String, NodeId), Progress>> {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use starling_api::{ApiError, ItemStream, VolumeArchive, VolumeKind, codes};
 use starling_content::{ContentError, IdleFiles};
-use starling_exec::VOLUME_ROOT;
 use starling_peer::backup::{Filling, Piece};
 use starling_wire::volumes::is_name;
 use tokio::sync::mpsc;
@@ -95,7 +94,7 @@ impl VolumeTransfers {
             .await?;
             let mut output = BufWriter::with_capacity(MAX_PIECE, Output(to.clone()));
             blocking(move || match part {
-                Frozen::Snapshot(snapshot) => snapshot.stream(VOLUME_ROOT, output).map(Ok),
+                Frozen::Snapshot(snapshot) => snapshot.stream(output).map(Ok),
                 Frozen::File(mut file) => Ok(file
                     .rewind()
                     .and_then(|()| io::copy(&mut file, &mut output))
