@@ -383,15 +383,19 @@ impl JobSpec {
         self.volume_names(Volume::is_named)
     }
 
-    /// The named volumes that bind the tasks to the node that stores them. A job that is pinned to a node by name, or
-    /// runs on each node, uses that node's volumes and is not bound.
-    pub fn binding_volumes(&self) -> impl Iterator<Item = &str> {
+    /// Whether the job is pinned to a node by name, or runs on each node. It then uses that node's data.
+    pub fn is_pinned(&self) -> bool {
         let names_node = self.constraints.iter().any(|constraint| {
             let one = constraint.operator != Operator::IsNot && constraint.values.len() == 1;
             constraint.key == "name" && one
         });
-        let is_local = names_node || self.sharing.each_node;
-        self.kept_volumes().filter(move |_| !is_local)
+        names_node || self.sharing.each_node
+    }
+
+    /// The named volumes that bind the tasks to the node that stores them. A pinned job has none.
+    pub fn binding_volumes(&self) -> impl Iterator<Item = &str> {
+        let is_pinned = self.is_pinned();
+        self.kept_volumes().filter(move |_| !is_pinned)
     }
 
     /// Whether the job or its image declares a volume without a name.

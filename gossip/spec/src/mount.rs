@@ -32,6 +32,9 @@ pub struct Volume {
     /// The relative path in the source that is mounted. A missing directory is created. Empty mounts the whole source.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub subpath: String,
+    /// Whether a directory of the node has the same content on every node, so that it ties no task to one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub shared: bool,
 }
 
 impl Volume {
@@ -53,7 +56,7 @@ impl FromStr for Volume {
                 "write SOURCE:TARGET[:OPTIONS], where SOURCE is an absolute path on the node or a volume name, \
                  for example `/srv/media:/media:ro` or `data:/var/lib/data` (options are separated by commas: \
                  `ro` mounts read-only, `create` creates a missing directory, `subpath=DIR` mounts a part of the \
-                 volume, `scope=task` gives each task an empty directory, and `lost=empty` lets the task start \
+                 volume, `shared` marks a path that all nodes share, `scope=task` gives each task an empty directory, and `lost=empty` lets the task start \
                  with an empty volume on another node)",
             )
         };
@@ -65,6 +68,7 @@ impl FromStr for Volume {
         };
         let (mut read_only, mut create, mut disposable) = (false, false, false);
         let (mut per_task, mut subpath) = (false, "");
+        let mut shared = false;
         for option in options.split(',') {
             if let Some(path) = option.strip_prefix("subpath=") {
                 if let Some(problem) = problem_of_path(path) {
@@ -77,11 +81,12 @@ impl FromStr for Volume {
                 "ro" => read_only = true,
                 "rw" => read_only = false,
                 "create" => create = true,
+                "shared" => shared = true,
                 "lost=empty" => disposable = true,
                 "scope=task" => per_task = true,
                 _ => {
                     return Err(wrong(
-                        "unknown option (expected `ro`, `rw`, `create`, `subpath=DIR`, `scope=task` or `lost=empty`)",
+                        "unknown option (expected `ro`, `rw`, `create`, `shared`, `subpath=DIR`, `scope=task` or `lost=empty`)",
                     ));
                 }
             }
@@ -104,6 +109,11 @@ impl FromStr for Volume {
                 "`lost=empty` applies to named volumes, not to directories",
             ));
         }
+        if shared && !source.starts_with('/') {
+            return Err(wrong(
+                "`shared` applies to directories, not to named volumes",
+            ));
+        }
         if per_task && (disposable || source.starts_with('/')) {
             return Err(wrong(
                 "`scope=task` takes a name, and excludes `lost=empty`",
@@ -117,6 +127,7 @@ impl FromStr for Volume {
             disposable,
             per_task,
             subpath: subpath.to_owned(),
+            shared,
         })
     }
 }
@@ -128,6 +139,7 @@ impl fmt::Display for Volume {
         let options = [
             (self.read_only, "ro"),
             (self.create, "create"),
+            (self.shared, "shared"),
             (self.disposable, "lost=empty"),
             (self.per_task, "scope=task"),
             (!self.subpath.is_empty(), &subpath),

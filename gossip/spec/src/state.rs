@@ -1,8 +1,8 @@
-//! The state that a job's tasks keep on their node: named volumes and writable host paths.
+//! The state that a job's tasks keep on their node: named volumes, writable host paths and anonymous volumes.
 
 use std::path::{Component, Path, PathBuf};
 
-use crate::job::JobSpec;
+use crate::job::{JobSpec, Restart};
 use crate::mount::Volume;
 
 /// Host paths that containers mount to reach the kernel or a service of the node, often without `ro`.
@@ -27,6 +27,7 @@ struct HostPath {
     /// Absolute, without `.` and `..`.
     path: PathBuf,
     is_writable: bool,
+    is_shared: bool,
 }
 
 impl HostPath {
@@ -51,13 +52,17 @@ impl HostPath {
         (!is_socket && !is_interface).then_some(Self {
             path,
             is_writable: !mount.read_only,
+            is_shared: mount.shared,
         })
     }
 
     /// Whether one of the two mounts can change what the other contains.
     fn interferes_with(&self, other: &Self) -> bool {
-        (self.is_writable || other.is_writable)
-            && (self.path.starts_with(&other.path) || other.path.starts_with(&self.path))
+        (self.is_writable || other.is_writable) && self.overlaps(&other.path)
+    }
+
+    fn overlaps(&self, other: &Path) -> bool {
+        self.path.starts_with(other) || other.starts_with(&self.path)
     }
 }
 
@@ -78,8 +83,61 @@ impl JobSpec {
         self.host_paths().any(|mount| mount.is_writable)
     }
 
+    /// Whether a later task would continue with the host paths and anonymous volumes of an earlier one. That holds for
+    /// services, and for the single task of a schedule or of a project's job. A service on each node has separate data on each.
+    pub fn may_have_local_data(&self) -> bool {
+        let is_repeated =
+            !self.project.is_empty() || self.schedule.is_some() || self.run_of.is_some();
+        let is_lasting = self.restart == Restart::Always || (is_repeated && self.count <= 1);
+        is_lasting && self.container.is_some() && !self.sharing.each_node
+    }
+
+    /// The host paths whose content depends on the node, and matters to the next task.
+    fn unshared_paths(&self) -> impl Iterator<Item = HostPath> {
+        let matters = self.may_have_local_data();
+        self.host_paths()
+            .filter(move |mount| matters && !mount.is_shared)
+    }
+
+    /// The host paths in which its tasks keep state on their node.
+    pub fn state_paths(&self) -> impl Iterator<Item = String> {
+        let written = self.unshared_paths().filter(|mount| mount.is_writable);
+        written.map(|mount| mount.path.to_string_lossy().into_owned())
+    }
+
+    /// The host paths that its tasks only read, and whose content may differ between nodes.
+    pub fn read_paths(&self) -> impl Iterator<Item = String> {
+        let read = self.unshared_paths().filter(|mount| !mount.is_writable);
+        read.map(|mount| mount.path.to_string_lossy().into_owned())
+    }
+
+    /// Whether its tasks see the state that another job keeps in this host path.
+    pub fn sees_state_path(&self, path: &str) -> bool {
+        self.unshared_paths()
+            .any(|mount| mount.overlaps(Path::new(path)))
+    }
+
+    /// Whether an anonymous volume at this path would be state. Several replicas have one each, and choose availability.
+    /// So does a job whose named volumes are copied in order to move.
+    pub fn keeps_anonymous_volume(&self, path: &str) -> bool {
+        let most = self
+            .sizing
+            .count
+            .map_or(Some(self.count), |range| range.max);
+        let is_unmounted = self.container.as_ref().is_some_and(|container| {
+            let declared = [path.to_owned()];
+            container.anonymous_volumes(&declared).contains(path)
+        });
+        self.may_have_local_data()
+            && self.schedule.is_none()
+            && self.run_of.is_none()
+            && most.is_some_and(|most| most <= 1)
+            && self.volume_copies.is_empty()
+            && is_unmounted
+    }
+
     /// Whether tasks of the two jobs on one node would use the same data: a named volume that must not be lost, or a
-    /// host path that at least one of them can write to.
+    /// host path that at least one of them can write to. A shared path counts, because two writers damage it as well.
     pub fn shares_state_with(&self, other: &Self) -> bool {
         let shares_volume = self
             .kept_volumes()

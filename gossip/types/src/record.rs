@@ -52,6 +52,9 @@ pub struct NodeStatic {
     /// The storage fault that prevents the node from saving state and accepting new tasks, if any.
     #[serde(rename = "f", skip_serializing_if = "Option::is_none")]
     pub storage_fault: Option<String>,
+    /// Whether a write to the node's disk does not return. The node then renews no lease of a volume.
+    #[serde(rename = "hd", skip_serializing_if = "std::ops::Not::not")]
+    pub disk_hangs: bool,
     /// The engine protocol version that the node implements; 0 if it is not announced.
     #[serde(rename = "w", skip_serializing_if = "is_unset")]
     pub protocol: u32,

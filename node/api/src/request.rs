@@ -113,7 +113,8 @@ pub struct JobRequest {
     /// node that stores it. Options such as `copies=1,every=15m` keep copies on other nodes, and `lost_after=10m`
     /// promotes a copy if the home is unreachable for that long. In containers,
     /// `subpath=DIR` mounts one directory of the volume, and `scope=task` makes the volume an empty directory that the
-    /// containers of one task share and that is removed with the task. Default: none.
+    /// containers of one task share and that is removed with the task. A service stays on the node whose path it has
+    /// written to, unless the mount has the option `shared`. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
     /// Containers only. Group ID that owns the task's volumes and mounted files, and is a supplementary group of all

@@ -129,6 +129,9 @@ pub struct SnapshotNeeds {
     pub host_paths: bool,
     /// Whether one of those is a directory or a device, which may differ between nodes.
     pub host_data: bool,
+    /// Whether its constraint `name` stands for a host path or an anonymous volume that has its data on that node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub local_data: bool,
     /// The nodes that have all of those paths. Omitted if they are unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nodes_with_paths: Option<Vec<String>>,

@@ -94,9 +94,13 @@ fn drain_warning(volume: &VolumeStatus, has_deadline: bool) -> Option<String> {
     let by_hand =
         format!("`starling volume copy {name} NODE --move` moves it once its tasks have stopped");
     let (reason, remedy) = match &volume.last_error {
+        _ if !starling_spec::volumes::is_name(name) => (
+            "is a host path or an anonymous volume".to_owned(),
+            format!("after copying its data, run `starling volume adopt {name} NODE --force`"),
+        ),
         _ if volume.wanted_copies == 0 => ("has no copy policy".to_owned(), by_hand),
         _ if !volume.movable => (
-            "shares a job with a volume without copies, or its job names the node".to_owned(),
+            "shares a job with a volume without copies, or its job names the node or writes to a host path".to_owned(),
             by_hand,
         ),
         Some(error) => (

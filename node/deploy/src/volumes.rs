@@ -28,13 +28,6 @@ impl Deployer<'_> {
             .iter()
             .filter(|node| matches!(node.state, NodeState::Alive | NodeState::Suspect))
             .count();
-        if let Some(old) = nodes.items.iter().find(|it| {
-            ["0.1.", "0.2.", "0.3."]
-                .iter()
-                .any(|old| it.version.starts_with(old))
-        }) {
-            self.warn(&format!("with `lost_after`, a partition can give a volume two writers until {} and all other nodes are upgraded", old.name));
-        }
         let total = nodes.items.len();
         if total > 2 && live.saturating_sub(1) <= total / 2 {
             self.warn(&format!("`lost_after` promotes a copy only if most members agree, and only {live} of {total} are up, too few for another failure; remove those that will not return with `starling nodes rm`"));

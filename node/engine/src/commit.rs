@@ -76,6 +76,7 @@ struct Writing {
     urgent: bool,
     after: Vec<Effect>,
     since: Time,
+    has_stalled: bool,
 }
 
 /// Orders the saves to one disk.
@@ -92,6 +93,8 @@ pub struct GroupCommit {
     refusals: u32,
     /// The reason why the disk counts as failing.
     failing: Option<String>,
+    /// Whether the engine knows of a stalled write.
+    reported_hang: bool,
     /// Maximum size of the pending rows in bytes, if it is below [`MAX_ROWS`].
     row_limit: Option<usize>,
 }
@@ -135,8 +138,9 @@ impl GroupCommit {
     /// Returns the next transaction to write, if any. Call this after each save and answer, and at
     /// [`GroupCommit::next_deadline`].
     pub fn next(&mut self, now: Time) -> Option<Transaction> {
-        if let Some(writing) = &self.writing {
-            if self.failing.is_none() && writing.since + STALL_TIMEOUT <= now {
+        if let Some(writing) = &mut self.writing {
+            if !writing.has_stalled && writing.since + STALL_TIMEOUT <= now {
+                writing.has_stalled = true;
                 let timeout = crate::text::duration(STALL_TIMEOUT);
                 self.failing = Some(format!("a write has taken more than {timeout}"));
             }
@@ -159,6 +163,7 @@ impl GroupCommit {
             urgent: group.urgent,
             after: group.after,
             since: now,
+            has_stalled: false,
         });
         Some(transaction)
     }
@@ -203,10 +208,7 @@ impl GroupCommit {
     /// When to call [`GroupCommit::next`] again.
     pub fn next_deadline(&self) -> Option<Time> {
         match &self.writing {
-            Some(writing) => self
-                .failing
-                .is_none()
-                .then(|| writing.since + STALL_TIMEOUT),
+            Some(writing) => (!writing.has_stalled).then(|| writing.since + STALL_TIMEOUT),
             None => self.due(),
         }
     }
@@ -228,6 +230,16 @@ impl GroupCommit {
     /// count, because one oversized save may cause it.
     pub fn failing(&self) -> Option<&str> {
         self.failing.as_deref()
+    }
+
+    /// The input for the engine if a write has stalled since the last call, or the stalled one has returned.
+    pub fn hang_change(&mut self) -> Option<Input> {
+        let hangs = self
+            .writing
+            .as_ref()
+            .is_some_and(|writing| writing.has_stalled);
+        let reported = std::mem::replace(&mut self.reported_hang, hangs);
+        (reported != hangs).then_some(Input::DiskHangs(hangs))
     }
 
     /// Whether everything is on disk.

@@ -132,5 +132,6 @@ pub(crate) fn find_message(request: u64, demand: &Demand<'_>, tasks: u32) -> Job
 pub(crate) fn asks_hosts(spec: &JobSpec) -> bool {
     !spec.reserved_ports().is_empty()
         || spec.binding_volumes().next().is_some()
+        || spec.state_paths().next().is_some()
         || (spec.restart == Restart::Always && spec.has_anonymous_volumes())
 }

@@ -219,6 +219,7 @@ impl Engine {
             Input::Fixed(mut fixed) => {
                 fixed.protocol = self.config.fixed.protocol;
                 fixed.storage_fault = self.gossip.my_fixed().storage_fault.clone();
+                fixed.disk_hangs = self.gossip.my_fixed().disk_hangs;
                 let fixed = self.with_standby_label(fixed);
                 self.with_gossip(now, fx, |g, out| g.set_fixed(now, fixed, out));
                 self.touched = true;
@@ -266,6 +267,12 @@ impl Engine {
             }
             Input::Volume(event) => self.volume_manager(now, fx).volume_event(event),
             Input::Storage { failing } => self.storage(now, failing, fx),
+            Input::DiskHangs(hangs) => {
+                let mut fixed = self.gossip.my_fixed().clone();
+                fixed.disk_hangs = hangs;
+                self.with_gossip(now, fx, |g, out| g.set_fixed(now, fixed, out));
+                self.volume_manager(now, fx).set_disk_hangs(hangs);
+            }
             Input::Sizing(input) => self.sizing_input(input, now, fx),
             Input::Fetched { job, result } => {
                 let (_, host, mut ctx) = self.split(now, fx);

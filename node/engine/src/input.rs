@@ -75,6 +75,8 @@ pub enum Input {
         /// The error. `None` if the disk is writable.
         failing: Option<String>,
     },
+    /// Whether a write to this node's disk has stalled. While it has, the node's volumes with `lost_after` fail over.
+    DiskHangs(bool),
     /// The usage of tasks or the traffic to them was measured.
     Sizing(crate::sizing::SizingInput),
     /// One of [`Engine::fetches`](crate::Engine::fetches) has ended.
@@ -193,6 +195,15 @@ pub enum VolumeEvent {
     Checked(VolumeCheck),
     /// The volumes of a copy have been read, or that has failed. Both forms of each were checked afterwards.
     Captured(Vec<VolumeCheck>),
+    /// A task's container has anonymous volumes.
+    Anonymous {
+        /// The task.
+        task: TaskId,
+        /// The paths at which they are mounted.
+        paths: Vec<String>,
+        /// False if the container ran before the daemon's start.
+        has_just_started: bool,
+    },
     /// The answer to [`VolumeEffect::Clear`](crate::VolumeEffect::Clear).
     Cleared {
         /// The volume's name.

@@ -386,6 +386,11 @@ impl Job {
         waits && self.task(index).is_some_and(unseen)
     }
 
+    /// Whether at most one task is desired.
+    pub const fn has_one_replica(&self) -> bool {
+        self.wanted() <= 1
+    }
+
     /// The desired number of tasks.
     pub const fn wanted(&self) -> u32 {
         if self.scale.is_original() {

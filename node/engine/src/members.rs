@@ -283,3 +283,9 @@ pub(crate) fn is_down(node: &NodeId, gossip: &Gossip) -> bool {
         None => gossip.sees_all() || gossip.has_left(node),
     }
 }
+
+/// Whether a live member reports that its disk hangs. Its volumes then count as lost.
+pub(crate) fn disk_hangs(node: &NodeId, gossip: &Gossip) -> bool {
+    let member = gossip.member(node).filter(|member| member.state.is_live());
+    member.is_some_and(|member| member.fixed.is_some_and(|fixed| fixed.disk_hangs))
+}

@@ -332,7 +332,7 @@ impl Proofs {
             owned.find(|it| it.facts.project == project)
         };
         let of_volume = |name: &String| {
-            let volume = hash_of(name);
+            let volume = facts::volume_hash(name);
             (valid.clone()).filter(move |it| it.facts.volumes.contains(&volume))
         };
         let owned = |jobs: &mut dyn Iterator<Item = JobId>| -> Vec<&JobProof> {

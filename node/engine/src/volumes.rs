@@ -4,6 +4,7 @@
 pub(crate) mod copies;
 pub(crate) mod data;
 pub(crate) mod groups;
+pub(crate) mod local_data;
 pub(crate) mod manager;
 pub(crate) mod nodes;
 pub(crate) mod quorum;
@@ -17,6 +18,7 @@ use starling_wire::volumes::MAX_HOMES;
 use starling_wire::volumes::MAX_NAME;
 use starling_wire::{JobSpec, NodeId, StaticHash, Time, VolumeCopy, VolumeHome};
 
+use crate::job::Job;
 use crate::table::{Row, Table};
 use crate::volumes::copies::VolumeCopies;
 use crate::volumes::data::{Fault, LocalVolume, LocalVolumes};
@@ -137,11 +139,42 @@ impl Volumes {
         self.home(volume).is_none_or(|home| home == node) || self.has_copy(volume, node)
     }
 
-    /// Whether a volume that binds these tasks is on another node than `node`.
+    /// The rows about local data that have a node and can concern a job.
+    pub(crate) fn local_homes(&self, spec: &JobSpec) -> Vec<(&str, &VolumeHome)> {
+        let rows = local_data::in_scope(&self.homes, spec).into_iter();
+        let rows = rows.chain(local_data::in_scope(&self.unconfirmed, spec));
+        let rows = rows.filter_map(|(name, _)| Some((name, self.get(name)?)));
+        rows.filter(|(_, home)| home.node.is_some()).collect()
+    }
+
+    /// Whether one of the named volumes that bind a job has a home.
+    pub(crate) fn has_named_home(&self, spec: &JobSpec) -> bool {
+        spec.binding_volumes().any(|name| self.home(name).is_some())
+    }
+
+    /// The homes of the local data that ties a job to a node. Anonymous volumes do so only if it `has_one_replica` now.
+    pub(crate) fn ties(&self, spec: &JobSpec, has_one_replica: bool) -> Vec<&VolumeHome> {
+        let rows = self.local_homes(spec);
+        if rows.is_empty() || spec.is_pinned() {
+            return Vec::new();
+        }
+        let ties = local_data::ties(spec, rows, self.has_named_home(spec)).into_iter();
+        let ties = ties.filter(|(name, _)| has_one_replica || !local_data::is_anonymous(name));
+        ties.map(|(_, home)| home).collect()
+    }
+
+    /// The homes of all state that binds a job's tasks: named volumes, host paths and anonymous volumes.
+    pub(crate) fn homes_of(&self, spec: &JobSpec, has_one_replica: bool) -> Vec<&VolumeHome> {
+        let named = spec.binding_volumes().filter_map(|name| self.get(name));
+        let named = named.filter(|home| home.node.is_some());
+        named.chain(self.ties(spec, has_one_replica)).collect()
+    }
+
+    /// State that binds these tasks and is on another node than `node`. That omits anonymous volumes, because only the
+    /// job's owners know whether it has been scaled.
     pub(crate) fn elsewhere(&self, spec: &JobSpec, node: NodeId) -> Option<&VolumeHome> {
-        let homes = spec.binding_volumes().filter_map(|name| self.get(name));
-        let mut homes = homes.filter(|home| home.node.is_some_and(|home| home != node));
-        homes.next()
+        let mut homes = self.homes_of(spec, false).into_iter();
+        homes.find(|home| home.node != Some(node))
     }
 
     /// Keeps tasks from using a local volume for `span`, or until it is released.
@@ -243,6 +276,7 @@ impl Volumes {
                     .get(volume)
                     .filter(|it| it.node.is_some() && local.is_none_or(|it| !it.record.is_unborn))
                 {
+                    Some(_) if self.local.disk_hangs => "the disk of its node hangs".to_owned(),
                     Some(home) => format!(
                         "its node is in a minority, and the other members may promote a copy; if they are switched off, run `starling volume adopt {volume} {}`",
                         home.host
@@ -290,9 +324,38 @@ impl Volumes {
 
     /// Whether the home of a volume is another node with the name of this one.
     pub(crate) fn is_on_namesake(&self, volume: &str, gossip: &Gossip) -> bool {
-        self.get(volume).is_some_and(|it| {
-            it.host == gossip.my_fixed().name && it.node.is_some_and(|it| it != gossip.me())
+        self.get(volume).is_some_and(|home| {
+            home.host == gossip.my_fixed().name && home.node.is_some_and(|node| node != gossip.me())
         })
+    }
+
+    /// Why a pinned job must not start here: its data was on another node with the name of this one, such as the same
+    /// machine before it was reinstalled.
+    pub(crate) fn lost_with_namesake(&self, spec: &JobSpec, gossip: &Gossip) -> Option<String> {
+        if !spec.is_pinned() {
+            return None;
+        }
+        // A service on each node begins empty on a new one, unless the user has asked for copies.
+        let named = spec
+            .kept_volumes()
+            .filter(|name| !spec.sharing.each_node || spec.volume_copies.contains_key(*name));
+        let local = self.local_homes(spec).into_iter();
+        let local = local.filter(|(name, _)| local_data::is_own(spec, name));
+        let mut names = named.chain(local.map(|(name, _)| name));
+        let name = names.find(|name| self.is_on_namesake(name, gossip))?;
+        let host = &gossip.my_fixed().name;
+        let remedy = if self.copies_of(name).next().is_some() {
+            format!("restore a copy with `starling volume promote {name} {host}`")
+        } else if local_data::is_local_data(name) {
+            format!("start empty with `starling volume forget {name}`")
+        } else {
+            format!(
+                "run `starling restore --volume {name} --force`, start empty with `starling volume forget {name}`"
+            )
+        };
+        Some(format!(
+            "its volume {name} was on an earlier node named {host}; {remedy}, or use this node's data with `starling volume adopt {name} {host}`"
+        ))
     }
 
     /// The first volume of a job that is unavailable on this node, and the reason.
@@ -357,8 +420,10 @@ impl Volumes {
 
     /// Whether the instance on `node` has the job's data and the one on `other` does not. `None` if both or neither
     /// have it.
-    pub(crate) fn decides(&self, spec: &JobSpec, node: NodeId, other: NodeId) -> Option<bool> {
-        let [here, there] = [node, other].map(|node| self.elsewhere(spec, node).is_none());
+    pub(crate) fn decides(&self, job: &Job, node: NodeId, other: NodeId) -> Option<bool> {
+        let homes = self.homes_of(&job.spec, job.has_one_replica());
+        let [here, there] =
+            [node, other].map(|node| homes.iter().all(|home| home.node == Some(node)));
         (here != there).then_some(here)
     }
 

@@ -34,7 +34,12 @@ pub enum RuntimeError {
     /// The archive of a volume is truncated because a file shrank during the export.
     #[error("the volume's data changed during the export")]
     VolumeChanged,
-    /// The record of a task's anonymous volumes could not be deleted.
+    /// A container of another tool, which may be stopped, keeps a volume from being deleted or replaced.
+    #[error(
+        "the container {0} has the volume mounted; remove it with `docker rm {0}` on that node"
+    )]
+    VolumeInUse(String),
+    /// The record of a task's anonymous volumes could not be saved or deleted.
     #[error(transparent)]
     VolumeRecord(io::Error),
 }

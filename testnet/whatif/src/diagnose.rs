@@ -80,14 +80,13 @@ impl Trial<'_> {
     }
 
     pub(crate) fn diagnose(&self, job: &Job) -> Diagnosis {
-        let spec = &*job.spec;
         if self.engines().next().is_none() {
             let remedy = "add a second node with `starling token` and `starling join`";
             return (Cause::Capacity, "no node remains".into(), remedy.into());
         }
         let remaining = self.remaining();
         let replace_after = job.waits.replace_after;
-        unmet_constraints(spec, &remaining)
+        unmet_constraints(job, &remaining)
             .or_else(|| self.lost_volume(job))
             .or_else(|| self.lost_owners(job))
             .or_else(|| long_wait("replace_after", replace_after).filter(|_| !self.lost.is_empty()))
@@ -312,12 +311,24 @@ pub(crate) fn meets(constraints: &[Constraint], machine: &Machine) -> bool {
         .all(|it| it.met_by(&machine.fixed.labels))
 }
 
-pub(crate) fn unmet_constraints(spec: &JobSpec, remaining: &[&Machine]) -> Option<Diagnosis> {
+pub(crate) fn unmet_constraints(job: &Job, remaining: &[&Machine]) -> Option<Diagnosis> {
+    let spec = &*job.spec;
+    let has_local_data = job.needs.as_ref().is_some_and(|needs| needs.local_data);
     if remaining.iter().any(|it| meets(&spec.constraints, it)) {
         return None;
     }
     let is_unmet = |one: &&Constraint| !remaining.iter().any(|it| one.met_by(&it.fixed.labels));
     let (reason, remedy) = match spec.constraints.iter().find(is_unmet) {
+        Some(pin) if pin.key == "name" && has_local_data => {
+            let node = pin.values.join(", ");
+            return Some((
+                Cause::NoCopy,
+                format!(
+                    "its data is in a host path or an anonymous volume on {node}, which has no copy"
+                ),
+                "keep the data in a named volume with `copies=1,lost_after=10m`".to_owned(),
+            ));
+        }
         Some(pin) if pin.key == "name" => (
             format!("it is pinned with the constraint `{pin}`"),
             "remove the constraint, or replace it with a label that two nodes have".to_owned(),

@@ -118,7 +118,7 @@ let remedy = "wait until `starling inspect` lists further owners, or add an admi
         if remaining.is_empty() {
             return Some(self.diagnose(job));
         }
-        unmet_constraints(&job.spec, &remaining)
+        unmet_constraints(job, &remaining)
             .or_else(|| {
                 self.lost_volume(job)
                     .filter(|it| it.0 != Cause::Majority || !has_majority)

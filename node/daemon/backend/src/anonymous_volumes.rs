@@ -1,9 +1,10 @@
 //! Deleting the anonymous volumes of jobs that are gone.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_api::JobSummary;
-use starling_engine::Engine;
+use starling_engine::{Command, Engine, LocalData, LocalKind};
 use starling_gossip::MemberState;
 use starling_http::Backend as _;
 use starling_sorted::SortedMap;
@@ -15,13 +16,38 @@ use crate::Cluster;
 /// Minimum and maximum time between two checks.
 const INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
+/// The rows of the anonymous volumes whose home is this node.
+fn own_rows(engine: &Engine) -> Vec<String> {
+    let me = Some(engine.gossip().me());
+    let own = engine.volumes().filter(|home| home.node == me);
+    let is_anonymous = |name: &String| {
+        LocalData::parse(name).is_some_and(|data| data.kind == LocalKind::Anonymous)
+    };
+    own.map(|home| home.volume.clone())
+        .filter(is_anonymous)
+        .collect()
+}
+
+/// The services of projects among these rows. Their volumes stay until `volume rm`, like named ones.
+fn kept_services(rows: &[String]) -> BTreeSet<String> {
+    let all = rows.iter().filter_map(|name| LocalData::parse(name));
+    let in_projects = all.filter(|data| !data.project.is_empty());
+    in_projects
+        .map(|data| format!("{}/{}", data.project, data.job))
+        .collect()
+}
+
 /// Deletes unused anonymous volumes of this node. `retention` is the time for which finished jobs are remembered.
 pub(crate) async fn remove_anonymous_volumes(cluster: &Cluster, retention: Duration) {
     let containers = cluster.contents.containers();
     let mut idle_since: SortedMap<JobId, Instant> = SortedMap::new();
     loop {
         tokio::time::sleep((retention / 16).clamp(INTERVAL.0, INTERVAL.1)).await;
-        let idle = containers.jobs_with_idle_volumes();
+        let Ok(rows) = cluster.local.read(own_rows).await else {
+            continue;
+        };
+        let kept = kept_services(&rows);
+        let idle = containers.jobs_with_idle_volumes(&kept);
         idle_since.retain(|job, _| idle.contains(job));
         if idle.is_empty() {
             continue;
@@ -46,8 +72,27 @@ pub(crate) async fn remove_anonymous_volumes(cluster: &Cluster, retention: Durat
                 // Its owners may only be unreachable, or not yet discovered after a restart.
                 None => !has_dead && jobs.silent.is_empty() && since.elapsed() >= retention,
             };
-            if is_gone && let Err(error) = containers.remove_anonymous_volumes(job).await {
+            if is_gone && let Err(error) = containers.remove_anonymous_volumes(job, &kept).await {
                 tracing::warn!(%job, %error, "removing anonymous volumes failed; will retry");
+            }
+        }
+        // No later job continues with the volumes of a service without a project.
+        for row in rows {
+            let has_ended = LocalData::parse(&row).is_some_and(|data| {
+                let namesakes = jobs.items.iter();
+                let mut namesakes = namesakes
+                    .filter(|job| job.project.is_empty() && job.name == data.job)
+                    .peekable();
+                data.project.is_empty()
+                    && namesakes.peek().is_some()
+                    && namesakes.all(|job| job.state.is_over())
+            });
+            if has_ended && let Err(error) = cluster.local.command(Command::ForgetVolume(row)).await
+            {
+                tracing::warn!(
+                    error = error.message,
+                    "cannot forget the home of an anonymous volume"
+                );
             }
         }
     }

@@ -205,6 +205,7 @@ impl Cluster {
         if is_alone || spec.restart != Restart::Always {
             return Vec::new();
         }
+        paths.retain(|path| !spec.keeps_anonymous_volume(path));
         let warning = |path| {
             format!(
                 "the image declares a volume at {path}, which is empty when a task starts on another node; mount a \

@@ -177,6 +177,12 @@ impl Cluster {
             node,
             node_state,
         } = self.local.volume(name).await?;
+        if starling_engine::is_local_data(&name) {
+            let text = format!("{name} is no named volume, and cannot be copied");
+            return Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy(format!(
+                "stop its job, copy the data yourself, and run `starling volume adopt {name} NODE --force`"
+            )));
+        }
         let to = match self.member(to).await? {
             Some(to) => to,
             None => parse(&self.me)?,

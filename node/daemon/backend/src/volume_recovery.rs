@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use starling_api::{AdoptVolume, ApiError, PromoteVolume, VolumeStatus, VolumeView, codes};
-use starling_engine::Command;
+use starling_engine::{Command, is_local_data};
 use starling_http::VolumeChange;
 use starling_peer::call;
 use starling_sorted::Order as _;
@@ -43,6 +43,17 @@ impl NodeService {
         volume: String,
         force: bool,
     ) -> Result<VolumeView, ApiError> {
+        if is_local_data(&volume) {
+            // Only the user knows whether the data is here. A mistyped name must not become a row.
+            let name = volume.clone();
+            let is_known =
+                self.read(move |engine| engine.volumes().any(|home| home.volume == name));
+            if !is_known.await? {
+                return Err(ApiError::not_found("volume", &volume));
+            }
+            self.command(Command::AdoptVolume(volume.clone())).await?;
+            return self.volume(&volume).await;
+        }
         if !is_name(&volume) {
             return Err(ApiError::not_found("volume", &volume));
         }
@@ -233,7 +244,11 @@ fn protect_home(status: &VolumeStatus, force: bool) -> Result<(), ApiError> {
     }
     let (name, home) = (&status.name, status.node.label());
     let text = format!("{home} is reachable and has the current data of volume {name}");
-    Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy(format!(
-        "move it with `starling volume copy {name} NODE --move`, or set that data aside with --force"
-    )))
+    let remedy = match is_local_data(name) {
+        true => "stop its job, copy the data to the other node, and add --force".to_owned(),
+        false => format!(
+            "move it with `starling volume copy {name} NODE --move`, or set that data aside with --force"
+        ),
+    };
+    Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy(remedy))
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_api::{ApiError, JobState, NodeState, VolumeDetail, VolumeUser, VolumeView, codes};
-use starling_engine::{Command, Engine};
+use starling_engine::{Command, Engine, LocalData, LocalKind, is_local_data};
 use starling_http::Backend as _;
 use starling_peer::{VolumeRequest, call};
 use starling_request::spec_from_request;
@@ -70,15 +70,56 @@ impl NodeService {
 
     pub(crate) async fn volume_use(&self, volume: String) -> Result<VolumeUse, ApiError> {
         self.volume(&volume).await?;
-        let size = self.volumes.size(&volume).await;
+        let size = match is_local_data(&volume) {
+            true => None,
+            false => self.volumes.size(&volume).await,
+        };
         let tasks = move |engine: &Engine| volumes::users(engine, &volume);
         let tasks = self.read(tasks).await?;
         Ok(VolumeUse { size, tasks })
     }
 
+    /// Deletes an anonymous volume. A host path belongs to the user.
+    async fn remove_local_data(&self, data: LocalData<'_>) -> Result<(), ApiError> {
+        let name = data.name();
+        if data.kind == LocalKind::HostPath {
+            return Err(impossible(
+                format!("{} is a host path, which Starling never deletes", data.path),
+                format!(
+                    "to give its data up, stop the job and run `starling volume forget {name}`"
+                ),
+            ));
+        }
+        let volume = name.clone();
+        let users = self
+            .read(move |engine| volumes::users(engine, &volume))
+            .await?;
+        if let Some(user) = users.first() {
+            return Err(impossible(
+                format!("volume {name} is used by task {}", user.task),
+                format!("stop the job {} first", user.name),
+            ));
+        }
+        let service = format!("{}/{}", data.project, data.job);
+        let containers = self.volume_transfers.executor.containers();
+        let removed = containers
+            .remove_anonymous_volume(&service, data.path)
+            .await;
+        removed.map_err(|error| {
+            ApiError::new(
+                codes::STORAGE,
+                format!("cannot delete volume {name}: {error}"),
+            )
+        })?;
+        self.command(Command::ForgetVolume(name)).await.map(drop)
+    }
+
     /// Deletes a volume of this node that no task uses.
     pub(crate) async fn remove_volume(&self, volume: String) -> Result<(), ApiError> {
         self.volume(&volume).await?;
+        if let Some(data) = LocalData::parse(&volume) {
+            return self.remove_local_data(data).await;
+        }
         let reserve = |span| Command::ReserveVolume {
             volume: volume.clone(),
             span,

@@ -74,6 +74,20 @@ pub(crate) fn ineffective_keys(engine: &Engine, spec: &JobSpec) -> Vec<String> {
             "count: all tasks share the volume {volume}, so they can be added only on its node"
         ));
     }
+    if let Some(path) = spec.state_paths().next().filter(|_| !spec.is_pinned()) {
+        let remedy = "mount it with `ro`, or with `shared` if all nodes have its content";
+        let mut policies = spec.volume_copies.values();
+        if policies.any(|policy| policy.lost_after_ms.is_some()) {
+            all.push(format!(
+                "lost_after: the job does not fail over, because it writes to the host path {path}; {remedy}"
+            ));
+        }
+        if spec.count > 1 || sizing.count.is_some_and(|range| range.max > Some(1)) {
+            all.push(format!(
+                "count: all tasks run on one node, because they write to the host path {path}; {remedy}"
+            ));
+        }
+    }
     if sizing.target.is_some() && sizing.cpu.is_none() && sizing.count.is_none() {
         all.push("target: `cpu` and `count` are fixed, so the target is only measured; give one of them a range".to_owned());
     }

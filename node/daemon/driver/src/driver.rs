@@ -221,6 +221,7 @@ impl Driver {
                 if is_whole {
                     self.parts.sensors.follow(&self.parts.engine);
                     self.update_labels(fx);
+                    self.report_anonymous_volumes();
                     self.warn_of_clones();
                 }
             }
@@ -328,6 +329,16 @@ impl Driver {
                     self.parts.events.push(event, clock.dates(), (None, None));
                 }
             }
+        }
+    }
+
+    fn report_anonymous_volumes(&mut self) {
+        for mounted in self.parts.executor.containers().take_mounted_volumes() {
+            self.own.push_back(Input::Volume(VolumeEvent::Anonymous {
+                task: mounted.task,
+                paths: mounted.paths,
+                has_just_started: mounted.has_just_started,
+            }));
         }
     }
 
@@ -451,6 +462,7 @@ impl Driver {
     fn executed(&mut self, event: ExecEvent, fx: &mut Effects) {
         if matches!(event, ExecEvent::Started { .. }) {
             self.parts.sensors.on_start();
+            self.report_anonymous_volumes();
         }
         if let ExecEvent::Ended {
             task,
@@ -534,6 +546,7 @@ impl Driver {
         {
             self.own.push_back(Input::Storage { failing });
         }
+        self.own.extend(self.parts.journal.hang_change());
     }
 
     fn execute(&mut self, fx: Effects) {

@@ -64,6 +64,10 @@ impl Journal {
         self.commit.failing()
     }
 
+    pub(crate) fn hang_change(&mut self) -> Option<starling_engine::Input> {
+        self.commit.hang_change()
+    }
+
     /// Whether everything is on disk.
     pub(crate) fn is_idle(&self) -> bool {
         self.commit.is_idle()

@@ -70,12 +70,10 @@ pub(crate) fn waits_for(engine: &Engine, job: &Job, index: u32, task: &Task) -> 
     let (node, since) = lost_on(engine, task)?;
     let name = node_ref(engine, &node);
     let (name, downtime) = (name.label(), engine.gossip().now().since(since));
-    let is_there = |volume: &&str| {
-        let mut homes = engine.volumes();
-        homes.any(|home| home.volume == *volume && home.node == Some(node))
-    };
+    let homes = engine.homes_of(&job.spec, job.has_one_replica());
+    let there = homes.iter().find(|home| home.node == Some(node));
     let limit = Duration::from_millis(job.spec.replace_after_ms);
-    let rest = match job.spec.binding_volumes().find(is_there) {
+    let rest = match there.map(|home| home.volume.as_str()) {
         Some(volume) => {
             let is_live = |node| engine.gossip().state(node).is_some_and(|it| it.is_live());
             let mut copies = engine

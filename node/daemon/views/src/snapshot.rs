@@ -10,7 +10,7 @@ use starling_api::whatif::{
 };
 use starling_api::{LinkRoute, NodeRef};
 use starling_engine::trust::{isolation_constraint, ungranted};
-use starling_engine::{Engine, Job, JobState, Task, TaskState};
+use starling_engine::{Engine, Job, JobState, Task, TaskState, is_local_data};
 use starling_gossip::{Gossip, MemberState, SITE_LABEL, is_public};
 use starling_net::{PeerStatus, Route};
 use starling_placement::fairness::DEFAULT_WEIGHT;
@@ -145,6 +145,11 @@ fn job_of(engine: &Engine, job: &Job) -> SnapshotJob {
         spec.constraints
             .push(isolation_constraint(&job.spec).to_string());
     }
+    // A snapshot has no host paths, so the job names the node that has its data.
+    let homes = engine.homes_of(&job.spec, job.has_one_replica());
+    let local_data = homes.iter().find(|home| is_local_data(&home.volume));
+    spec.constraints
+        .extend(local_data.map(|home| format!("name={}", home.host)));
     if job.update.released > 0 || job.tasks.iter().any(|task| task.epoch != 0) {
         spec.after.clear();
     }
@@ -156,6 +161,7 @@ fn job_of(engine: &Engine, job: &Job) -> SnapshotJob {
         published: job.spec.is_published(),
         needs: Some(SnapshotNeeds {
             asleep: job.is_asleep(),
+            local_data: local_data.is_some(),
             worker_image: job
                 .spec
                 .containers()
@@ -338,7 +344,7 @@ fn merge_jobs(mut jobs: Vec<(Time, u32, SnapshotJob)>, names: &Names) -> Vec<Sna
 
 fn volumes(engine: &Engine, date: Time, names: &Names) -> Vec<SnapshotVolume> {
     let mut volumes = SortedMap::new();
-    for home in engine.volumes() {
+    for home in engine.volumes().filter(|home| !is_local_data(&home.volume)) {
         if let Some(node) = home.node {
             let volume = SnapshotVolume {
                 name: home.volume.clone(),

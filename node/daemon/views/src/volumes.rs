@@ -1,13 +1,13 @@
 //! API views of named volumes.
 
 use starling_api::{NodeRef, VolumeCopyView, VolumeUser, VolumeView};
-use starling_engine::Engine;
+use starling_engine::{Engine, LocalData};
 use starling_sorted::{Order as _, SortedMap};
 use starling_wire::{JobId, JobSpec, VolumeCopy, VolumeHome};
 
 use super::views::state_of;
 
-/// The named volumes that have a home, sorted by name.
+/// The volumes and host paths that have a home, sorted by name.
 pub fn all(engine: &Engine) -> Vec<VolumeView> {
     let view = |home: &VolumeHome| {
         let node = home.node?;
@@ -51,7 +51,11 @@ pub fn copy(engine: &Engine, copy: &VolumeCopy) -> VolumeCopyView {
 
 /// The tasks on this node that use a volume.
 pub fn users(engine: &Engine, volume: &str) -> Vec<VolumeUser> {
-    let uses = |spec: &JobSpec| spec.named_volumes().any(|name| name == volume);
+    let uses = |spec: &JobSpec| {
+        let is_own = |data: LocalData<'_>| data == LocalData::of(spec, data.kind, data.path);
+        spec.named_volumes().any(|name| name == volume)
+            || LocalData::parse(volume).is_some_and(is_own)
+    };
     let jobs = engine.hosted().filter_map(|hosted| {
         let spec = hosted.spec.filter(|spec| uses(spec))?;
         Some((hosted.job, spec.name.clone()))

@@ -63,9 +63,19 @@ impl Engine {
         }
     }
 
-    /// The home of each named volume. An entry without a node belongs to a volume that was forgotten.
+    /// The home of each named volume, and of [local data](crate::LocalData). An entry without a node belongs to a volume that was forgotten.
     pub fn volumes(&self) -> impl Iterator<Item = &VolumeHome> {
         self.volumes.iter()
+    }
+
+    /// The node of a volume or of local data. That includes a worker that has no proof for it yet.
+    pub fn home_of(&self, volume: &str) -> Option<NodeId> {
+        self.volumes.home(volume)
+    }
+
+    /// The homes of the state that binds a job's tasks. Anonymous volumes count only if it `has_one_replica` now.
+    pub fn homes_of(&self, spec: &JobSpec, has_one_replica: bool) -> Vec<&VolumeHome> {
+        self.volumes.homes_of(spec, has_one_replica)
     }
 
     pub(super) fn volume_message(

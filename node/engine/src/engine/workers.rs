@@ -15,7 +15,7 @@ use crate::host::Host;
 use crate::input::{Command, RequestId};
 use crate::owner::Owner;
 use crate::proofs::chain::is_current;
-use crate::proofs::facts::hash_of;
+use crate::proofs::facts::volume_hash;
 use crate::proofs::transport::Presented;
 use crate::proofs::{ClaimProof, ProofError};
 
@@ -119,7 +119,7 @@ impl Engine {
         }
         let (owner, host, me) = (&self.owner, &self.host, self.gossip.me());
         let own = self.volumes.iter().filter(|home| home.node == Some(me));
-        let own = own.map(|home| hash_of(&home.volume)).collect();
+        let own = own.map(|home| volume_hash(&home.volume)).collect();
         let has_job = |id| has_job(owner, host, id);
         (self.proofs).sweep(has_job, own, (now, &self.gossip), &mut fx.saves);
     }

@@ -6,13 +6,20 @@ use starling_wire::{JobSpec, Sizing, StaticHash, codec};
 
 use crate::job::Job;
 use crate::schedule::{run_template, schedule_name, template_of};
+use crate::volumes::local_data::{LocalData, LocalKind};
 
 /// Maximum number of volumes that a proof lists.
 pub(super) const MAX_VOLUMES: usize = 64;
 
-/// The hash of a project or a volume.
+/// The hash of a project or a named volume.
 pub(crate) fn hash_of(name: &str) -> StaticHash {
     StaticHash::of(name.as_bytes())
+}
+
+/// The hash by which a proof lists a row of the table of homes. One entry covers all local data of a job, because the signer
+/// may not know its anonymous volumes.
+pub(crate) fn volume_hash(name: &str) -> StaticHash {
+    hash_of(name.split_inclusive(':').next().unwrap_or(name))
 }
 
 /// The hash of a job's name in its project.
@@ -30,14 +37,19 @@ pub(crate) fn name_of(spec: &JobSpec) -> StaticHash {
 
 pub(super) fn facts_of(job: &Job) -> JobFacts {
     let spec = &job.spec;
-    let volumes = spec.kept_volumes().take(MAX_VOLUMES);
+    let local = LocalData::of(spec, LocalKind::HostPath, "");
+    let local = spec.may_have_local_data().then(|| local.name());
+    let volumes = spec
+        .kept_volumes()
+        .chain(local.as_deref())
+        .take(MAX_VOLUMES);
     JobFacts {
         job: job.id,
         spec: digest(spec),
         runs: spec.schedule.as_ref().map(|_| digest(&run_template(spec))),
         project: hash_of(&spec.project),
         name: name_of(spec),
-        volumes: volumes.map(hash_of).collect(),
+        volumes: volumes.map(volume_hash).collect(),
         service: job.service(),
         submitted: job.submitted,
     }

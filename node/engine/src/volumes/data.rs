@@ -277,6 +277,8 @@ pub(crate) struct LocalVolumes {
     pub(crate) usages: SortedMap<String, Usage>,
     /// The node drains with a deadline: idle volumes with copies move to other nodes.
     pub(crate) hands_over: bool,
+    /// A write to the node's disk does not return, so the leases of its volumes are left to expire.
+    pub(crate) disk_hangs: bool,
 }
 
 impl LocalVolumes {

@@ -27,6 +27,9 @@ pub(crate) struct Usage {
     /// Whether the job names its node, and so cannot follow its volumes.
     #[serde(rename = "n")]
     pinned: bool,
+    /// Whether the job also keeps state in a host path, which cannot follow its volumes.
+    #[serde(rename = "h", skip_serializing_if = "std::ops::Not::not")]
+    has_state_path: bool,
     /// The size of a task. Earlier versions did not record it.
     #[serde(rename = "s", skip_serializing_if = "Option::is_none")]
     size: Option<Resources>,
@@ -47,7 +50,7 @@ impl Usage {
         } else {
             format!("{}/{}", spec.project, spec.name)
         };
-        let pinned = is_pinned(spec);
+        let pinned = spec.is_pinned();
         let mut constraints = spec.constraints.clone();
         constraints.retain(|constraint| !pinned || constraint.key != "name");
         let usage = Self {
@@ -55,6 +58,7 @@ impl Usage {
             policies: spec.volume_copies.clone(),
             constraints,
             pinned,
+            has_state_path: spec.state_paths().next().is_some(),
             restrictions: Restrictions::of(spec),
             runs_in_minority: spec.writes_in_minority(),
             size: Some(least_need_of(spec).resources).filter(|it| *it != Resources::default()),
@@ -70,7 +74,7 @@ impl Usage {
             .filter_map(|it| it.lost_after_ms)
             .max();
         longest
-            .filter(|_| self.is_exclusive())
+            .filter(|_| self.is_exclusive() && !self.has_state_path)
             .map(Duration::from_millis)
     }
 
@@ -83,11 +87,6 @@ impl Usage {
     pub(crate) fn is_lasting(spec: &JobSpec) -> bool {
         !spec.volume_copies.is_empty() || spec.restart == Restart::Always || spec.run_of.is_some()
     }
-}
-
-/// Whether a job with volumes names its node.
-pub(crate) fn is_pinned(spec: &JobSpec) -> bool {
-    spec.binding_volumes().next().is_none()
 }
 
 /// Volumes that are copied together, with the strictest of their policies.
@@ -182,7 +181,10 @@ fn group(names: &SortedSet<&str>, usages: &[&Usage]) -> Option<Group> {
             .filter_map(|it| it.restrictions.clone())
             .collect(),
         constraints: copying.flat_map(|u| u.constraints.clone()).collect(),
-        is_movable: volumes.len() == names.len() && usages.iter().all(|usage| !usage.pinned),
+        is_movable: volumes.len() == names.len()
+            && usages
+                .iter()
+                .all(|usage| !usage.pinned && !usage.has_state_path),
         lease: usages.iter().filter_map(|it| it.lease()).min(),
         is_exclusive: usages.iter().any(|it| it.is_exclusive()),
         fails_over,

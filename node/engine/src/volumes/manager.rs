@@ -5,6 +5,7 @@ mod checks;
 mod copies;
 mod forks;
 mod leases;
+mod local_data;
 mod moves;
 mod panel;
 mod promotion;
@@ -102,6 +103,7 @@ impl Manager<'_> {
             self.settle_volumes(job, false);
         }
         for spec in survivors {
+            self.settle_host_paths(&spec, false);
             self.begin_volume_use(&spec);
             // No copies were made meanwhile. The next one resets this.
             for name in spec
@@ -186,6 +188,11 @@ impl Manager<'_> {
     /// Handles the driver's answer to a [`VolumeEffect`](crate::VolumeEffect).
     pub(crate) fn volume_event(&mut self, event: VolumeEvent) {
         match event {
+            VolumeEvent::Anonymous {
+                task,
+                paths,
+                has_just_started,
+            } => self.settle_anonymous_volumes(task, &paths, has_just_started),
             VolumeEvent::Checked(check) => self.volume_checked(check),
             VolumeEvent::Captured(checks) => self.volumes_captured(checks),
             VolumeEvent::Copied { to, copied, .. } if to == self.ctx.me => {
@@ -210,6 +217,9 @@ impl Manager<'_> {
     pub(crate) fn use_volumes(&mut self, task: TaskId) {
         self.settle_volumes(task.job, true);
         let spec = self.host.spec(&task.job);
+        if let Some(spec) = &spec {
+            self.settle_host_paths(spec, true);
+        }
         for name in spec.iter().flat_map(|it| it.kept_volumes()) {
             if self.volumes.local.is_home(name) {
                 self.update(name, |volume| volume.record.is_unborn = false);
@@ -271,6 +281,12 @@ impl Manager<'_> {
         for name in unborn.map(|it| it.0.clone()).collect::<Vec<_>>() {
             self.forget_volume(&name);
         }
+    }
+
+    /// A write to this node's disk has stalled, or has returned.
+    pub(crate) fn set_disk_hangs(&mut self, hangs: bool) {
+        self.volumes.local.disk_hangs = hangs;
+        self.schedule_maintenance();
     }
 
     /// Forgets a volume's home.

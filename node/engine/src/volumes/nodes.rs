@@ -10,6 +10,7 @@ use super::Volumes;
 use super::groups::Group;
 use crate::context::as_cached_node;
 use crate::demand::least_need_of;
+use crate::members::disk_hangs;
 use crate::trust::could_run;
 
 /// The eligible nodes among `members`, in tiers.
@@ -107,7 +108,7 @@ impl Volumes {
             let has_record = gossip
                 .member(node)
                 .is_some_and(|member| member.fixed.is_some());
-            is_live(node) && (has_all || has_record)
+            is_live(node) && !disk_hangs(node, gossip) && (has_all || has_record)
         };
         // If some volumes of the job are promoted already, the others follow them.
         let mut homes = spec.binding_volumes().filter_map(|n| self.home(n));

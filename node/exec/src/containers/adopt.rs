@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bollard::errors::Error;
+use bollard::models::MountPoint;
 use bollard::query_parameters::{ListContainersOptions, ListNetworksOptions};
 use starling_runner::launch::Allocation;
 use starling_runner::runner::Key;
@@ -21,6 +22,7 @@ pub(super) struct Found {
     pub(super) id: String,
     /// `None` if the labels are incomplete.
     pub(super) labels: Option<Labels>,
+    mounts: Vec<MountPoint>,
 }
 
 /// All containers with this node's label.
@@ -39,6 +41,7 @@ pub(super) async fn list(shared: &Shared, client: &RuntimeClient) -> Result<Vec<
         Some(Found {
             id: container.id?,
             labels: Labels::read(&labels, &shared.node),
+            mounts: container.mounts.unwrap_or_default(),
         })
     });
     Ok(found.collect())
@@ -105,12 +108,16 @@ pub(super) async fn adopt(
         .filter(|it| it.is_member)
         .map(|it| it.key)
         .collect();
-    for Found { id, labels } in found {
+    for Found { id, labels, mounts } in found {
         let Some(labels) = labels else {
             tracing::warn!(container = %id, "removing a container with incomplete labels");
             remove(client, &id).await;
             continue;
         };
+        let (task, _) = labels.key;
+        if !mounts.is_empty() {
+            shared.slots.note_adopted(task, &mounts);
+        }
         // The worker of a sandbox adopts the rest of its group.
         if labels.is_member || shared.tracked.lock().contains_key(&labels.key) {
             continue;

@@ -2,14 +2,15 @@
 //!
 //! The runtime would delete them with their container. To keep the data across restarts and updates, each replica gets
 //! a *slot*: one named volume per path. A task keeps its slot on this node. A task of a new version takes over a slot
-//! whose task has exited. The daemon removes the slots of deleted jobs.
+//! whose task has exited. The daemon removes the slots of deleted jobs, unless the cluster has recorded their home.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self};
 use std::io::{self};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bollard::models::MountPoint;
 use data_encoding::HEXLOWER;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -71,6 +72,30 @@ struct Slot {
     user: User,
     /// The names of its volumes in the runtime.
     volumes: BTreeSet<String>,
+    /// The same by their path in the container. Version 0.4.0 did not record it.
+    #[serde(default)]
+    paths: BTreeMap<String, String>,
+}
+
+impl Slot {
+    fn new(user: User, paths: BTreeMap<String, String>) -> Self {
+        Self {
+            user,
+            volumes: paths.values().cloned().collect(),
+            paths,
+        }
+    }
+}
+
+/// The anonymous volumes of a running task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MountedVolumes {
+    /// The task.
+    pub task: TaskId,
+    /// The paths in its container.
+    pub paths: Vec<String>,
+    /// False if the container ran before the daemon's start.
+    pub has_just_started: bool,
 }
 
 /// The slots of this node, by name.
@@ -78,6 +103,8 @@ struct Slot {
 pub(super) struct Slots {
     dir: PathBuf,
     slots: Mutex<SortedMap<String, Slot>>,
+    /// The tasks whose volumes the daemon has yet to learn of.
+    mounted: Mutex<SortedMap<TaskId, MountedVolumes>>,
 }
 
 impl Slots {
@@ -93,7 +120,44 @@ impl Slots {
             Some((name, slot))
         });
         let slots = Mutex::new(slots.collect());
-        Ok(Self { dir, slots })
+        Ok(Self {
+            dir,
+            slots,
+            mounted: Mutex::default(),
+        })
+    }
+
+    /// Notes that a task runs, if it has a slot.
+    pub(super) fn note_running(&self, task: TaskId, has_just_started: bool) {
+        let slots = self.slots.lock();
+        if let Some(slot) = slots.values().find(|slot| slot.user.task == task) {
+            let mounted = MountedVolumes {
+                task,
+                paths: slot.paths.keys().cloned().collect(),
+                has_just_started,
+            };
+            self.mounted.lock().insert(task, mounted);
+        }
+    }
+
+    /// Notes a container of an earlier daemon, and adds the paths of its volumes to a slot that lacks them.
+    pub(super) fn note_adopted(&self, task: TaskId, mounts: &[MountPoint]) {
+        for (name, slot) in self.slots.lock().iter_mut() {
+            if slot.user.task != task || !slot.paths.is_empty() {
+                continue;
+            }
+            for mount in mounts {
+                let volume = mount
+                    .name
+                    .clone()
+                    .filter(|name| slot.volumes.contains(name));
+                slot.paths.extend(mount.destination.clone().zip(volume));
+            }
+            if let Err(error) = self.save(name, slot) {
+                tracing::warn!(%task, %error, "cannot record the paths of anonymous volumes");
+            }
+        }
+        self.note_running(task, false);
     }
 
     /// Gives a task its slot and returns the volume for each path. `running` are the other tasks on this node, and
@@ -121,18 +185,27 @@ impl Slots {
                 last.index == user.task.index,
             )
         });
-        let (name, mut volumes) = match best {
-            Some((name, slot)) => (name.clone(), slot.volumes.clone()),
-            None => (fresh, BTreeSet::new()),
+        let (name, mut slot) = match best {
+            Some((name, slot)) => (
+                name.clone(),
+                Slot {
+                    user,
+                    ..slot.clone()
+                },
+            ),
+            None => (fresh, Slot::new(user, BTreeMap::new())),
         };
-        let mounts = paths.into_iter().map(|path| Volume {
-            source: format!("starling-{name}-{}", hash(&path)),
-            target: path,
-            ..Volume::default()
-        });
-        let mounts: Vec<Volume> = mounts.collect();
-        volumes.extend(mounts.iter().map(|mount| mount.source.clone()));
-        let slot = Slot { user, volumes };
+        let mut mounts = Vec::new();
+        for path in paths {
+            let new = format!("starling-{name}-{}", hash(&path));
+            let source = slot.paths.entry(path.clone()).or_insert(new).clone();
+            slot.volumes.insert(source.clone());
+            mounts.push(Volume {
+                source,
+                target: path,
+                ..Volume::default()
+            });
+        }
         if slots.get(&name) != Some(&slot) {
             self.save(&name, &slot)?;
             slots.insert(name, slot);
@@ -218,18 +291,96 @@ pub(super) fn mount(
 }
 
 impl Containers {
-    /// The jobs that have anonymous volumes on this node which no container uses.
-    pub fn jobs_with_idle_volumes(&self) -> SortedSet<JobId> {
+    /// The tasks with anonymous volumes that have started or were adopted since the last call.
+    pub fn take_mounted_volumes(&self) -> Vec<MountedVolumes> {
+        let mounted = std::mem::take(&mut *self.shared.slots.mounted.lock());
+        mounted.into_values().collect()
+    }
+
+    /// The anonymous volumes of each service, `PROJECT/NAME`, by their paths.
+    pub fn anonymous_volumes(&self) -> BTreeMap<String, BTreeMap<String, String>> {
+        let slots = self.shared.slots.slots.lock();
+        let all = slots
+            .values()
+            .map(|slot| (slot.user.service.clone(), slot.paths.clone()));
+        all.collect()
+    }
+
+    /// Gives the next task of a service, `PROJECT/NAME`, these existing volumes by their paths. They replace those of its
+    /// slot, which remain in the runtime.
+    pub fn adopt_anonymous_volumes(
+        &self,
+        service: &str,
+        paths: BTreeMap<String, String>,
+    ) -> Result<(), RuntimeError> {
+        let store = &self.shared.slots;
+        let mut slots = store.slots.lock();
+        let mut own = slots
+            .iter_mut()
+            .filter(|(_, slot)| slot.user.service == service)
+            .peekable();
+        if own.peek().is_some() {
+            for (name, slot) in own {
+                slot.paths.extend(paths.clone());
+                store.save(name, slot).map_err(RuntimeError::VolumeRecord)?;
+            }
+            return Ok(());
+        }
+        let name = hash(&format!("{} {service} {paths:?}", self.shared.node));
+        let user = User {
+            task: TaskId {
+                job: JobId(0),
+                index: 0,
+            },
+            service: service.to_owned(),
+            replaces: None,
+        };
+        let slot = Slot::new(user, paths);
+        store
+            .save(&name, &slot)
+            .map_err(RuntimeError::VolumeRecord)?;
+        slots.insert(name, slot);
+        Ok(())
+    }
+
+    /// Deletes the anonymous volumes of a service, `PROJECT/NAME`, at one path. The runtime refuses while a container has one.
+    pub async fn remove_anonymous_volume(
+        &self,
+        service: &str,
+        path: &str,
+    ) -> Result<(), RuntimeError> {
+        let volumes: Vec<String> = {
+            let slots = self.shared.slots.slots.lock();
+            let own = slots.values().filter(|slot| slot.user.service == service);
+            own.filter_map(|slot| slot.paths.get(path).cloned())
+                .collect()
+        };
+        for volume in &volumes {
+            self.delete_volume(volume).await?;
+        }
+        Ok(())
+    }
+
+    /// The jobs that have anonymous volumes on this node which no container uses, except those of the `kept` services.
+    pub fn jobs_with_idle_volumes(&self, kept: &BTreeSet<String>) -> SortedSet<JobId> {
         let slots = self.shared.slots.slots.lock();
         let running = running(&self.shared, None);
-        let tasks = slots.values().map(|slot| slot.user.task);
+        let slots = slots
+            .values()
+            .filter(|slot| !kept.contains(&slot.user.service));
+        let tasks = slots.map(|slot| slot.user.task);
         let idle = tasks.filter(|task| !running.contains(task));
         idle.map(|task| task.job).collect()
     }
 
-    /// Deletes the anonymous volumes of a job that is gone. A slot whose removal fails is kept for the next call.
-    pub async fn remove_anonymous_volumes(&self, job: JobId) -> Result<(), RuntimeError> {
-        let Slots { dir, slots } = &self.shared.slots;
+    /// Deletes the anonymous volumes of a job that is gone, except those of the `kept` services. A slot whose removal fails
+    /// is kept for the next call.
+    pub async fn remove_anonymous_volumes(
+        &self,
+        job: JobId,
+        kept: &BTreeSet<String>,
+    ) -> Result<(), RuntimeError> {
+        let Slots { dir, slots, .. } = &self.shared.slots;
         // Without a runtime the removals below would do nothing and succeed.
         while self.shared.client.borrow().is_some() {
             let taken = {
@@ -237,7 +388,9 @@ impl Containers {
                 let running = running(&self.shared, None);
                 let is_idle = |task: TaskId| task.job == job && !running.contains(&task);
                 slots
-                    .extract_if(.., |_, slot| is_idle(slot.user.task))
+                    .extract_if(.., |_, slot| {
+                        is_idle(slot.user.task) && !kept.contains(&slot.user.service)
+                    })
                     .next()
             };
             let Some((name, slot)) = taken else { break };

@@ -16,7 +16,7 @@ use super::{Shared, labels};
 
 /// The labels by which tools group containers. Without `config-hash`, Compose itself leaves the containers alone.
 pub(super) const PROJECT: &str = "com.docker.compose.project";
-const SERVICE: &str = "com.docker.compose.service";
+pub(super) const SERVICE: &str = "com.docker.compose.service";
 const NUMBER: &str = "com.docker.compose.container-number";
 /// Carries the values of the placeholders from the daemon to the container's creation, as JSON.
 const VALUES: &str = "starling.values";

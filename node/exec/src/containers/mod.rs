@@ -13,6 +13,7 @@ mod anonymous;
 mod client;
 mod create;
 mod exits;
+mod foreign;
 mod group;
 mod group_log;
 mod health;
@@ -81,6 +82,8 @@ pub(crate) use pause::{ContainerAddress, Pausable};
 use removal::remove;
 use worker::Worker;
 
+pub use anonymous::MountedVolumes;
+pub use foreign::{ForeignContainer, ForeignMount};
 pub use identity::{HostIdentity, identify};
 pub use image::{image_runs, processors_for};
 pub use latest::{EVICTION_INTERVAL, Latest, Lookup, LookupError};
@@ -482,6 +485,7 @@ impl Shared {
     }
 
     async fn report_start(&self, (task, epoch): Key) {
+        self.slots.note_running(task, true);
         // If the daemon is shutting down, the next one adopts the container.
         let _ = self
             .events

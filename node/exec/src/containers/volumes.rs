@@ -150,7 +150,7 @@ fn zeros(before: usize, piece: &[u8]) -> usize {
 impl Containers {
     /// The runtime client. Returns `None` if the node has never had a runtime, and an error if it has become
     /// unreachable.
-    fn volume_client(&self) -> Result<Option<Arc<RuntimeClient>>, RuntimeError> {
+    pub(super) fn volume_client(&self) -> Result<Option<Arc<RuntimeClient>>, RuntimeError> {
         match self.shared.client.borrow().clone() {
             Some(client) => Ok(Some(client)),
             None if self.shared.has_connected.load(Ordering::Relaxed) => {
@@ -265,7 +265,15 @@ impl Containers {
             .docker
             .remove_volume(name, None::<RemoveVolumeOptions>);
         match removed.await {
-            Err(error) if !is_missing(&error) => Err(request_failed(error)),
+            Err(error) if !is_missing(&error) => {
+                let mut others = self.foreign_containers().await.into_iter().flatten();
+                let user =
+                    others.find(|other| other.mounts.iter().any(|mount| mount.source == name));
+                Err(user.map_or_else(
+                    || request_failed(error),
+                    |user| RuntimeError::VolumeInUse(user.name),
+                ))
+            }
             _ => Ok(()),
         }
     }

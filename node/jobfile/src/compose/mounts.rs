@@ -23,6 +23,8 @@ pub(super) struct VolumeOptions {
     /// The copy policy, and whether it has `partition: keep`.
     copies: Option<(CopyPolicy, bool)>,
     is_without_backup: bool,
+    /// Whether a task may start with an empty volume on another node.
+    is_disposable: bool,
     /// A file server, from `driver_opts`.
     storage: Option<Storage>,
 }
@@ -36,6 +38,8 @@ struct Mount {
     read_only: bool,
     /// Whether a missing host directory is an error.
     must_exist: bool,
+    /// Whether all nodes have the same content at the host path.
+    is_shared: bool,
     subpath: Option<String>,
     no_copy: bool,
     tmpfs_options: Vec<String>,
@@ -137,6 +141,7 @@ fn add(job: &mut JobRequest, mut mount: Mount, volumes: &Volumes<'_>) -> Result<
             // Without pinning, a node that lacks the directory may be the wrong node.
             let create = !mount.must_exist && super::place(job).is_some();
             options.extend(create.then(|| "create".to_owned()));
+            options.extend(mount.is_shared.then(|| "shared".to_owned()));
             (source, &None)
         }
         (Kind::Volume, Some(key)) => match volumes.get(key.as_str()) {
@@ -151,6 +156,8 @@ fn add(job: &mut JobRequest, mut mount: Mount, volumes: &Volumes<'_>) -> Result<
             }
             Some((name, own)) => {
                 options.extend(own.is_without_backup.then(|| "backup=false".to_owned()));
+                options.extend(own.is_disposable.then(|| "lost=empty".to_owned()));
+                options.extend(mount.is_shared.then(|| "shared".to_owned()));
                 (name, &own.copies)
             }
             None => {
@@ -212,11 +219,6 @@ fn short_volume(node: &Node, problems: &mut Problems) -> Result<Mount, Fault> {
         if !text.starts_with('/') {
             return Err(Fault::new(at, format!("`{text}`: expected SOURCE:TARGET")));
         }
-        let warning = format!(
-            "the anonymous volume at {text} is empty when a task starts on another node; \
-             use NAME:{text} to keep the task with its data"
-        );
-        problems.warn(at, warning);
         return Ok(Mount {
             target: text,
             ..mount
@@ -242,7 +244,7 @@ fn short_volume(node: &Node, problems: &mut Problems) -> Result<Mount, Fault> {
             "shared" | "rshared" => {
                 problems.refuse(
                     at,
-                    format!("`{text}`: `{option}` is not supported; remove it"),
+                    format!("`{text}`: `{option}` is not supported as a mount propagation; remove it. A path that all nodes share has the long form with `x-starling: {{shared: true}}`"),
                 );
             }
             other => {
@@ -286,6 +288,14 @@ fn long_volume(node: &Node, problems: &mut Problems) -> Result<Mount, Fault> {
         }
         Ok(true)
     });
+    if let Some(section) = node.get("x-starling") {
+        for (key, node) in options(section, "`x-starling`")? {
+            match key.text.as_str() {
+                "shared" => mount.is_shared = boolean(node)?,
+                other => return Err(unknown(key, node, &format!("volumes.x-starling.{other}"))),
+            }
+        }
+    }
     let wrong = |text: &str| Err(Fault::new(node.line, text));
     mount.kind = match kind.as_str() {
         _ if mount.target.is_empty() => return wrong("the volume has no `target`"),
@@ -354,10 +364,7 @@ pub(super) fn declared<'a>(
         if is_external && bound.is_none() {
             // An external volume already exists and has no project prefix.
             let name = name.get_or_insert_with(|| key.text.clone());
-            let text = format!(
-                "external volume `{name}` is created empty on a node that lacks it; pin its services to \
-                 the node that has it"
-            );
+            let text = format!("external volume `{name}` is created empty if no node has it");
             problems.warn(key.line, text);
         }
         let name = bound
@@ -394,6 +401,8 @@ fn volume_options(node: &Node) -> Result<VolumeOptions, Fault> {
                 all.is_without_backup =
                     !keeps.map_err(|_| Fault::new(node.line, "`backup` must be true or false"))?;
             }
+            "lost" if text == "empty" => all.is_disposable = true,
+            "lost" => return Err(Fault::new(node.line, "`lost` must be empty")),
             "before" => before = format!("before={text}"),
             other => return Err(unknown(key, node, &format!("volumes.x-starling.{other}"))),
         }

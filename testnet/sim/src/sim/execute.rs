@@ -17,6 +17,8 @@ pub use self::durations::Durations;
 /// A variable in a job's environment. With the value N, every Nth task ignores the request to stop, and runs until its
 /// grace period ends. Other tasks stop within 5 ms.
 pub const SLOW_STOP: &str = "SIM_SLOW_STOP";
+/// A variable in a job's environment: the path of a volume that its image declares. Only the host learns of it.
+pub const IMAGE_VOLUME: &str = "SIM_IMAGE_VOLUME";
 
 /// A task that a machine runs.
 #[derive(Clone, Debug)]

@@ -92,7 +92,10 @@ impl Trace {
             Input::Address(_) => ("address", None),
             Input::Volume(_) => ("volume", None),
             Input::Command { .. } => ("command", None),
-            Input::Durable(_) | Input::NotDurable { .. } | Input::Storage { .. } => ("disk", None),
+            Input::Durable(_)
+            | Input::NotDurable { .. }
+            | Input::Storage { .. }
+            | Input::DiskHangs(_) => ("disk", None),
         };
         let peer = peer.map_or(0, |peer| peer.head());
         if self.sink.is_some() {

@@ -2,6 +2,7 @@
 
 mod anonymous_volumes;
 mod host_paths;
+mod local_data;
 mod partitions;
 mod stages;
 mod timers;

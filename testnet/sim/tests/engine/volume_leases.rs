@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use starling_engine::{Command, EventKind, Target};
 use starling_gossip::MemberState;
-use starling_sim::sim::World;
+use starling_sim::sim::{Condition, World};
 use starling_wire::{CopyPolicy, JobId, JobSpec, NodeId};
 
 use crate::common::{ask, plain_service, running};
@@ -477,5 +477,20 @@ fn the_writes_until_the_end_of_a_long_lease_are_reported() {
         }
         assert_ne!(db.writers_after(30), [db.home]);
         assert!(db.has_diverged());
+    }
+}
+
+#[test]
+fn a_home_whose_disk_hangs_gives_up_its_lease_and_a_full_one_does_not() {
+    for size in [2, 3, 5] {
+        for (condition, fails_over) in [(Condition::Stalls, true), (Condition::Refuses, false)] {
+            let mut db = Database::on(size, database());
+            db.world.machines.get_mut(&db.home).unwrap().disk.condition = condition;
+            let writers = db.writers_after(60);
+            assert_eq!(writers.len(), 1, "{size} {condition:?}");
+            assert_eq!(writers != [db.home], fails_over, "{size} {condition:?}");
+            db.world.machines.get_mut(&db.home).unwrap().disk.condition = Condition::Healthy;
+            assert_eq!(db.writers_after(40), writers, "{size} {condition:?}");
+        }
     }
 }

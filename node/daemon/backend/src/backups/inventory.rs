@@ -9,6 +9,7 @@ use starling_api::ApiError;
 use starling_api::text::qualified;
 use starling_backup::manifest::{Encoded, Job, Manifest, Node};
 use starling_engine::declared::{Progress, name_of};
+use starling_engine::is_local_data;
 use starling_engine::{Engine, JobState};
 use starling_gossip::MemberState;
 use starling_peer::secrets::Recipient;
@@ -112,7 +113,7 @@ fn last_runs(engine: &Engine) -> Vec<LastRun> {
 fn homes(engine: &Engine) -> BTreeSet<String> {
     let own = engine
         .volumes()
-        .filter(|it| it.node == Some(engine.gossip().me()));
+        .filter(|it| it.node == Some(engine.gossip().me()) && !is_local_data(&it.volume));
     own.map(|it| it.volume.clone()).collect()
 }
 

@@ -13,7 +13,7 @@ fn gated_job(runtime: &Runtime, world: &World) -> JobRequest {
     let script = "echo $STARLING_EPOCH >> /shared/started; echo before; \
                   until [ -e /shared/go ]; do sleep 0.05; done; echo after; exit 7";
     JobRequest {
-        volumes: vec![format!("{}:/shared", shared.display())],
+        volumes: vec![format!("{}:/shared:shared", shared.display())],
         ..in_container(runtime, script)
     }
 }

@@ -10,7 +10,7 @@ use super::Screen;
 use crate::job::Job;
 use crate::projects::has_live_admin;
 use crate::proofs::chain::names;
-use crate::proofs::facts::hash_of;
+use crate::proofs::facts::{hash_of, volume_hash};
 
 /// Maximum lead of a worker's appointment over the local clock. A later one could never be superseded.
 const MAX_LEAD: Duration = Duration::from_secs(365 * 24 * 3_600);
@@ -40,7 +40,7 @@ impl Screen<'_> {
 
     /// A home may name its successor. A worker may name itself if it has a copy, or owns or hosts a job with the volume.
     pub(super) fn may_set_home(&mut self, home: &VolumeHome) -> bool {
-        let (from, hash) = (self.from, hash_of(&home.volume));
+        let (from, hash) = (self.from, volume_hash(&home.volume));
         let has_copy = self.volumes.has_copy(&home.volume, from);
         let uses = self.presented.values();
         let mut uses = uses.filter(|it| it.facts.volumes.contains(&hash) && names(it, &from));

@@ -144,7 +144,8 @@ impl Host {
                 Action::Keep
             };
         };
-        if destinations(&spec, ctx.me, ctx).next().is_none() {
+        let is_tied = !ctx.volumes.ties(&spec, task.index == 0).is_empty();
+        if is_tied || destinations(&spec, ctx.me, ctx).next().is_none() {
             return Action::Keep;
         }
         if spec.binding_volumes().next().is_some() {

@@ -36,7 +36,9 @@ fn is_unusable(volume: &str, ctx: &Ctx<'_>) -> bool {
 impl Host {
     /// Remembers a job whose volume is unavailable. Its holds do not name the volume.
     pub(crate) fn note_unstartable(&mut self, job: JobId, spec: &JobSpec, ctx: &Ctx<'_>) {
-        if let Some(volume) = spec.kept_volumes().find(|it| is_unusable(it, ctx)) {
+        let local = ctx.volumes.local_homes(spec).into_iter();
+        let mut names = spec.kept_volumes().chain(local.map(|(name, _)| name));
+        if let Some(volume) = names.find(|name| is_unusable(name, ctx)) {
             let jobs = &mut self.scheduler.unstartable;
             jobs.retain(|it| it.0 != job);
             jobs.push_front((job, volume.to_owned()));

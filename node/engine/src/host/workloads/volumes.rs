@@ -82,7 +82,7 @@ impl Host {
         self.workloads.delayed.waiting(&self.held)
     }
 
-    /// Emits an [`Effect::Start`], or delays it if the task uses volumes, or the host paths of another job.
+    /// Emits an [`Effect::Start`], or delays it if the task uses volumes or the host paths of another job, or if its data is lost.
     pub(in crate::host) fn start(&mut self, mut start: Effect, ctx: &mut Ctx<'_>) {
         if let Effect::Start { task, spec, .. } = &mut start {
             self.add_item_variables(*task, spec);
@@ -91,6 +91,7 @@ impl Host {
         match &start {
             Effect::Start { task, spec, .. }
                 if spec.kept_volumes().next().is_some()
+                    || ctx.volumes.lost_with_namesake(spec, ctx.gossip).is_some()
                     || (spec.has_host_paths()
                         && self.jobs_sharing_state(task.job, spec).next().is_some()) =>
             {
@@ -239,7 +240,10 @@ impl Host {
     pub(crate) fn leave_volume(&mut self, home: &VolumeHome, ctx: &mut Ctx<'_>) {
         let uses = |task: &TaskId| {
             let spec = self.jobs.spec(&task.job);
-            spec.is_some_and(|spec| spec.binding_volumes().any(|name| name == home.volume))
+            spec.is_some_and(|spec| {
+                let homes = ctx.volumes.homes_of(spec, false);
+                homes.iter().any(|own| own.volume == home.volume)
+            })
         };
         let held = (&self.held).into_iter().map(|(task, _)| *task);
         let tasks: Vec<TaskId> = held.filter(uses).collect();

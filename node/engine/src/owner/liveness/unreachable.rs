@@ -81,7 +81,7 @@ impl Owner {
             let halting = job.task(id.index).is_none_or(|task| task.halting);
             if left || halting {
                 due.push(id);
-            } else if self.scheduler.is_bound_to(&job.spec, node, &self.jobs, ctx) {
+            } else if self.scheduler.is_bound_to(job, node, &self.jobs, ctx) {
                 bound = true;
             } else if until <= ctx.now {
                 due.push(id);

@@ -1,4 +1,4 @@
-//! Placing a task where its anonymous volumes are. Unlike a named volume they are a preference, and no task waits for them.
+//! Placing a task where its anonymous volumes are. For a job with several replicas they are only a preference.
 //!
 //! The host paths that an update writes to are preferred in the same way, so that a new task starts on the node of the old
 //! one that has stopped, instead of joining one that still runs.

@@ -294,7 +294,7 @@ impl Placer<'_> {
             // The first task decides where new volumes are, and hosts do not check all ports.
             let is_single = job.is_host_bound()
                 && (!job.spec.reserved_ports().is_empty()
-                    || self.scheduler.binding(&job.spec, self.jobs, ctx) == Binding::First);
+                    || self.scheduler.binding(job, self.jobs, ctx) == Binding::First);
             let most = self
                 .uncovered(key.job, ctx)
                 .min(if is_single { 1 } else { u32::MAX });

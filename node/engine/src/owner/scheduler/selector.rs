@@ -53,7 +53,7 @@ impl Placer<'_> {
             now: ctx.now,
             purpose,
             need: need_of(&job.spec),
-            binding: self.scheduler.binding(&job.spec, self.jobs, ctx),
+            binding: self.scheduler.binding(job, self.jobs, ctx),
             delays: PlatformDelays::of(job, &self.scheduler.queue, ctx),
             with_data: self.nodes_with_data(job),
         }

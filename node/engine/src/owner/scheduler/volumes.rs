@@ -1,4 +1,4 @@
-//! Tasks run where the data of their volumes is.
+//! Tasks run where their state is.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +8,12 @@ use starling_wire::{JobId, JobSpec, NodeId, TaskId, VolumeHome};
 
 use super::{Placer, Scheduler};
 use crate::context::Ctx;
+use crate::job::Job;
+use crate::members::disk_hangs;
 use crate::owner::Owner;
 use crate::owner::jobs::Jobs;
-use crate::volumes::NO_MAJORITY;
 use crate::volumes::quorum::Voters;
+use crate::volumes::{NO_MAJORITY, local_data};
 
 /// Time for a returning node to report its tasks before more are placed on its volumes.
 const RETURN_DELAY: Duration = Duration::from_secs(1);
@@ -35,7 +37,8 @@ fn is_guarded(spec: &JobSpec) -> bool {
 }
 
 impl Scheduler {
-    pub(super) fn binding(&self, spec: &JobSpec, jobs: &Jobs, ctx: &Ctx<'_>) -> Binding {
+    pub(super) fn binding(&self, job: &Job, jobs: &Jobs, ctx: &Ctx<'_>) -> Binding {
+        let spec = &*job.spec;
         // A home that has just refused a task is not asked again at once.
         let refusal = spec.kept_volumes().find_map(|name| {
             let (reason, home) = (ctx.volumes.refusal(name, ctx.now)?, ctx.volumes.get(name)?);
@@ -53,9 +56,16 @@ impl Scheduler {
         {
             return Binding::Apart(format!("its new volume {name}, which needs {NO_MAJORITY}"));
         }
-        let mut binding = Binding::None;
-        for name in spec.binding_volumes() {
-            let home = self.volume_home(name, jobs, ctx);
+        let creates_path = !spec.is_pinned() && spec.state_paths().next().is_some();
+        let mut binding = if creates_path {
+            Binding::First
+        } else {
+            Binding::None
+        };
+        let named = spec.binding_volumes();
+        let named = named.map(|name| (name, self.volume_home(name, jobs, ctx)));
+        let ties = self.ties(job, jobs, ctx).into_iter();
+        for (name, home) in named.chain(ties.map(|(name, node)| (name, Some(node)))) {
             binding = match (binding, home) {
                 (Binding::To(node, first), Some(home)) if home != node => {
                     return Binding::Apart(format!(
@@ -80,20 +90,40 @@ impl Scheduler {
         ctx.volumes.home(name).or_else(made_by)
     }
 
+    /// The local data that ties a job to a node, also if a task of this owner is about to create it.
+    fn ties<'a>(&'a self, job: &Job, jobs: &Jobs, ctx: &'a Ctx<'_>) -> Vec<(&'a str, NodeId)> {
+        let spec = &*job.spec;
+        let known = ctx.volumes.ties(spec, job.has_one_replica());
+        if !known.is_empty() || spec.is_pinned() {
+            let known = known.into_iter();
+            return known
+                .filter_map(|home| Some((home.volume.as_str(), home.node?)))
+                .collect();
+        }
+        let makers = local_data::in_scope(&self.volume_makers, spec).into_iter();
+        let made = makers.filter_map(|(name, _)| Some((name, self.volume_home(name, jobs, ctx)?)));
+        local_data::ties(spec, made.collect(), ctx.volumes.has_named_home(spec))
+    }
+
     /// Whether a job's data is on `node`, so that its tasks wait for that node indefinitely.
     pub(in crate::owner) fn is_bound_to(
         &self,
-        spec: &JobSpec,
+        job: &Job,
         node: NodeId,
         jobs: &Jobs,
         ctx: &Ctx<'_>,
     ) -> bool {
+        let spec = &*job.spec;
         let is_guarded = is_guarded(spec);
         let mut homes = spec.binding_volumes().map(|name| match is_guarded {
             true => ctx.volumes.home(name),
             false => self.volume_home(name, jobs, ctx),
         });
         homes.any(|home| home == Some(node))
+            || self
+                .ties(job, jobs, ctx)
+                .iter()
+                .any(|(_, home)| *home == node)
     }
 }
 
@@ -104,7 +134,11 @@ impl Placer<'_> {
         let Some(spec) = self.jobs.get(&job).map(|job| Arc::clone(&job.spec)) else {
             return;
         };
-        for name in spec.binding_volumes() {
+        let paths = local_data::state_path_names(&spec);
+        for name in spec
+            .binding_volumes()
+            .chain(paths.iter().map(String::as_str))
+        {
             if ctx.volumes.home(name).is_none() {
                 let jobs = &self.jobs;
                 self.scheduler.volume_makers.retain(|volume, maker| {
@@ -129,7 +163,7 @@ impl Placer<'_> {
             .filter(|(_, entry)| entry.waits());
         let bound = waiting.filter(|(key, _)| {
             let job = self.jobs.get(&key.job);
-            job.is_some_and(|job| self.scheduler.is_bound_to(&job.spec, node, self.jobs, ctx))
+            job.is_some_and(|job| self.scheduler.is_bound_to(job, node, self.jobs, ctx))
         });
         let keys: Vec<_> = bound.map(|(key, _)| *key).collect();
         let at = ctx.now + RETURN_DELAY;
@@ -163,13 +197,9 @@ impl Placer<'_> {
     }
 
     /// Describes the wait of a task that is bound by its volumes. Returns `otherwise` for an unbound task.
-    pub(super) fn describe_binding(
-        &self,
-        spec: &JobSpec,
-        otherwise: String,
-        ctx: &Ctx<'_>,
-    ) -> String {
-        match self.scheduler.binding(spec, self.jobs, ctx) {
+    pub(super) fn describe_binding(&self, job: &Job, otherwise: String, ctx: &Ctx<'_>) -> String {
+        let spec = &*job.spec;
+        match self.scheduler.binding(job, self.jobs, ctx) {
             Binding::None | Binding::First => otherwise,
             Binding::Apart(reason) => reason,
             Binding::To(node, volume) => {
@@ -226,7 +256,25 @@ impl Owner {
         let jobs = &self.jobs;
         self.scheduler.queue.unblock(|id| {
             let job = jobs.get(id);
-            job.is_some_and(|job| job.spec.binding_volumes().next().is_some())
+            job.is_some_and(|job| {
+                job.spec.binding_volumes().next().is_some() || job.spec.may_have_local_data()
+            })
         });
+        self.abandon_hung_homes(ctx);
+    }
+
+    /// Reschedules the tasks whose volumes have failed over from a node whose disk hangs. Its processes cannot exit, so
+    /// that node would never report their end.
+    fn abandon_hung_homes(&mut self, ctx: &mut Ctx<'_>) {
+        let nodes = ctx.gossip.members().map(|member| member.node);
+        let hung: Vec<NodeId> = nodes.filter(|node| disk_hangs(node, ctx.gossip)).collect();
+        for node in hung {
+            for task in self.scheduler.placements().at(&node).collect::<Vec<_>>() {
+                let job = self.jobs.get(&task.job);
+                if job.is_some_and(|job| ctx.volumes.elsewhere(&job.spec, node).is_some()) {
+                    self.displace(task, node, ctx);
+                }
+            }
+        }
     }
 }

@@ -248,6 +248,7 @@ impl Owner {
         let budget = self.placer().growth_budget(id, ctx).cpu;
         let Some(job) = self.jobs.get(&id).filter(|job| {
             job.spec.named_volumes().next().is_none()
+                && job.spec.state_paths().next().is_none()
                 && !self.scheduler.lacks_capacity(&job.queue_key())
         }) else {
             return;

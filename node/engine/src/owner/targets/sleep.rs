@@ -36,16 +36,14 @@ pub(super) fn only_host(job: &Job, ctx: &Ctx<'_>) -> Option<NodeId> {
     {
         return None;
     }
-    job.spec
-        .binding_volumes()
-        .find_map(|it| ctx.volumes.home(it))
-        .or_else(|| {
-            let mut hosts = possible_hosts(&job.spec, ctx.gossip);
-            hosts
-                .next()
-                .filter(|_| hosts.next().is_none())
-                .map(|it| it.node)
-        })
+    let homes = ctx.volumes.homes_of(&job.spec, job.has_one_replica());
+    homes.first().and_then(|home| home.node).or_else(|| {
+        let mut hosts = possible_hosts(&job.spec, ctx.gossip);
+        hosts
+            .next()
+            .filter(|_| hosts.next().is_none())
+            .map(|it| it.node)
+    })
 }
 
 impl Supervision {

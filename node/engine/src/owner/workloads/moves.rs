@@ -296,8 +296,10 @@ impl Owner {
             urgent,
             ..Move::new(from, task, MoveReason::Evacuated, ctx.now)
         };
-        let is_exclusive =
-            job.spec.partition == Partition::Stop || job.spec.binding_volumes().next().is_some();
+        // A shared path lets the task move, but two instances would damage it.
+        let is_exclusive = job.spec.partition == Partition::Stop
+            || job.spec.binding_volumes().next().is_some()
+            || (job.has_one_replica() && job.spec.writes_host_path());
         if has_room && !is_exclusive && update.order != Order::StopFirst {
             self.start_replacement(id, entry, ctx);
         } else if urgent

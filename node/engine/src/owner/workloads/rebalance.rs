@@ -91,6 +91,8 @@ fn moves_needed(
 pub(in crate::owner) fn permanent_obstacle(spec: &JobSpec) -> Option<&'static str> {
     if spec.named_volumes().next().is_some() || spec.has_anonymous_volumes() {
         Some("its replicas use volumes")
+    } else if spec.state_paths().next().is_some() {
+        Some("its replicas write to a host path")
     } else if spec.partition == Partition::Stop
         || spec
             .update

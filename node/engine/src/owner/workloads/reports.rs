@@ -206,7 +206,6 @@ impl Owner {
             return Note::Halt;
         };
         let (policy, is_recovering) = (policy(job), job.role.paused_until().is_some());
-        let spec = Arc::clone(&job.spec);
         let Some(task) = job.task(id.index) else {
             return Note::Halt;
         };
@@ -221,7 +220,7 @@ impl Owner {
         }
         let has_data = task
             .node
-            .and_then(|node| ctx.volumes.decides(&spec, from, node));
+            .and_then(|node| ctx.volumes.decides(job, from, node));
         if is_placed && has_data == Some(false) && is_recovering && !task.is_confirmed() {
             // After a restart, both the saved placement and the saved home of the volume may be out of date.
             return Note::Wait;

@@ -20,12 +20,13 @@ const MAX_STARTS: u32 = 3;
 /// Whether a node that is not backed off for this job could run its tasks.
 fn another_could_run(job: &Job, ctx: &Ctx<'_>) -> bool {
     let need = need_of(&job.spec);
+    let homes = ctx.volumes.homes_of(&job.spec, job.has_one_replica());
     let mut nodes = ctx.gossip.members().filter_map(as_candidate(ctx.gossip));
     nodes.any(|it| {
         Purpose::Place.admits(&need, &it)
             && could_run(ctx.gossip, &it.node, it.facts.labels, &job.spec)
             && !job.is_backed_off(&it.node, ctx.now)
-            && ctx.volumes.elsewhere(&job.spec, it.node).is_none()
+            && homes.iter().all(|home| home.node == Some(it.node))
     })
 }
 

@@ -330,10 +330,8 @@ impl Owner {
         let is_down = old
             .placed()
             .all(|(_, task)| task.node.as_ref().is_none_or(is_offline));
-        let mut homes = job
-            .spec
-            .binding_volumes()
-            .filter_map(|name| ctx.volumes.get(name)?.node);
+        let homes = ctx.volumes.homes_of(&job.spec, job.has_one_replica());
+        let mut homes = homes.iter().filter_map(|home| home.node);
         let mut live = ctx.gossip.members().filter_map(as_cached_node);
         !could_lease(job, ctx)
             || (is_down

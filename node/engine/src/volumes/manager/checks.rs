@@ -14,7 +14,7 @@ use crate::input::VolumeCheck;
 use crate::replicas::{is_service, is_start, start_key};
 use crate::saved::volumes as rows;
 use crate::volumes::data::{Fault, LocalVolume, Seen};
-use crate::volumes::groups::is_pinned;
+use crate::volumes::local_data::is_local_data;
 
 /// Maximum wait for another version to exit. It may be the one that stays.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(120);
@@ -41,7 +41,9 @@ impl Manager<'_> {
         let now = self.now;
         let (me, date) = (self.gossip.me(), self.gossip.date_at(now));
         let homes = self.volumes.iter().filter(|home| home.node == Some(me));
-        let homes = homes.filter(|home| !self.volumes.local.is_home(&home.volume));
+        let homes = homes.filter(|home| {
+            !self.volumes.local.is_home(&home.volume) && !is_local_data(&home.volume)
+        });
         for home in homes.cloned().collect::<Vec<_>>() {
             let mut seen = [None; 2];
             let mut expect = |in_engine: bool, has_data| {
@@ -70,14 +72,15 @@ impl Manager<'_> {
     pub(super) fn follow_homes(&mut self, news: &[VolumeHome], is_reported: bool) {
         let now = self.now;
         let (me, date) = (self.gossip.me(), self.gossip.date_at(now));
-        for home in news {
+        for home in news.iter().filter(|home| !is_local_data(&home.volume)) {
             let is_home = home.node == Some(me);
             if !is_home && !self.volumes.local.is_home(&home.volume) {
                 continue;
             }
             let mut specs = self.host.hosted().filter_map(|job| job.spec);
-            let has_pinned_job = specs
-                .any(|spec| is_pinned(spec) && spec.kept_volumes().any(|name| name == home.volume));
+            let has_pinned_job = specs.any(|spec| {
+                spec.is_pinned() && spec.kept_volumes().any(|name| name == home.volume)
+            });
             drop(specs);
             let is_copied = self.volumes.quorum.grants.contains_key(&home.volume)
                 || self.volumes.copies.origin(home).is_some();
@@ -122,7 +125,7 @@ impl Manager<'_> {
         for name in spec.kept_volumes() {
             self.update(name, |volume| {
                 volume.begin_use(spec.container.is_some(), date);
-                volume.record.pinned = is_pinned(spec);
+                volume.record.pinned = spec.is_pinned();
             });
             if let Some(sending) = self.volumes.copies.sending_mut(name) {
                 sending.is_final = false;
@@ -153,7 +156,8 @@ impl Manager<'_> {
                 }
                 continue;
             }
-            let mut gate = Gate::Open;
+            let lost = self.volumes.lost_with_namesake(&spec, self.gossip);
+            let mut gate = lost.map_or(Gate::Open, Gate::Refuse);
             for name in spec.kept_volumes() {
                 let next = self.gate(name, (&spec, since), users);
                 if !matches!((&gate, &next), (Gate::Refuse(_), _) | (_, Gate::Open)) {
@@ -185,13 +189,6 @@ impl Manager<'_> {
         }
         if let Some(home) = self.volumes.elsewhere(spec, self.gossip.me()) {
             return Gate::Refuse(format!("its volume {} is on {}", home.volume, home.host));
-        }
-        // A job that names its node is not bound to a home, but the name may now belong to an empty machine.
-        let host = &self.gossip.my_fixed().name;
-        if spec.volume_copies.contains_key(name) && self.volumes.is_on_namesake(name, self.gossip) {
-            return Gate::Refuse(format!(
-                "its volume {name} was on an earlier node named {host}; restore a copy with `starling volume promote {name} {host}`, or use this node's data with `starling volume adopt {name} {host}`"
-            ));
         }
         if self
             .volumes
@@ -398,6 +395,12 @@ impl Manager<'_> {
     /// A user declares the data on this node to be the volume.
     pub(crate) fn adopt_volume(&mut self, name: &str) -> Result<Reply, CommandError> {
         let now = self.now;
+        if is_local_data(name) {
+            if self.volumes.home(name) != Some(self.gossip.me()) {
+                self.become_home(&[(name, "a user adopted the data there".to_owned())]);
+            }
+            return Ok(Reply::Done);
+        }
         if self.volumes.is_changing(name) {
             return Err(CommandError::Volume {
                 volume: name.to_owned(),

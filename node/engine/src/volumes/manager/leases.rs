@@ -108,7 +108,12 @@ impl Manager<'_> {
             }
             let was_fenced = state.is_fenced;
             self.judge_lease(&name, &mut state, &voters, rules, tasks);
-            for node in self.members_to_ask(&name, &mut state, &voters, is_used) {
+            let mut asked = self.members_to_ask(&name, &mut state, &voters, is_used);
+            if self.volumes.local.disk_hangs && !lease.is_zero() && state.is_synced {
+                // The requests count as unanswered, so the lease ends as it does in a partition.
+                asked.clear();
+            }
+            for node in asked {
                 requests.entry(node).or_default().push(HomeClaim {
                     home: home.clone(),
                     is_exclusive,

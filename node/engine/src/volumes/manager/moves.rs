@@ -8,7 +8,7 @@ use starling_wire::{NodeId, Time, VolumeCopy};
 use super::copies::not_copied;
 use super::{Manager, RETRY_DELAY};
 use crate::effect::{CommandError, EventKind, Reply};
-use crate::members::is_down;
+use crate::members::{disk_hangs, is_down};
 use crate::saved::volumes as rows;
 use crate::volumes::copies::Handover;
 use crate::volumes::groups::Group;
@@ -28,7 +28,7 @@ impl Manager<'_> {
         let gossip = self.gossip;
 
         let mut absent = std::mem::take(&mut self.volumes.copies.absent);
-        absent.retain(|node, _| !self.ctx.is_alive(node));
+        absent.retain(|node, _| !self.ctx.is_alive(node) || disk_hangs(node, gossip));
 
         let mut requests = Vec::new();
         for job in self.owner.records() {
@@ -37,7 +37,9 @@ impl Manager<'_> {
                 continue;
             };
             let is_open = job.actor == gossip.me() && !job.is_stopping() && !job.state.is_over();
-            if !is_open || job.role.paused_until().is_some() {
+            // Its host paths would stay behind.
+            let is_tied = job.spec.state_paths().next().is_some();
+            if !is_open || is_tied || job.role.paused_until().is_some() {
                 continue;
             }
             let mut lost = Vec::new();
@@ -47,7 +49,10 @@ impl Manager<'_> {
                 .binding_volumes()
                 .filter_map(|n| self.volumes.get(n))
             {
-                if let Some(gone) = home.node.filter(|node| is_down(node, gossip)) {
+                if let Some(gone) = home
+                    .node
+                    .filter(|node| is_down(node, gossip) || disk_hangs(node, gossip))
+                {
                     let voters = Voters::on(gone, None, self.ctx.members, gossip);
                     if voters.live() < voters.majority() {
                         is_due = false;

@@ -13,6 +13,7 @@ use super::{Manager, RETRY_DELAY};
 use crate::effect::{CommandError, Effect, EventKind, Reply, Unpack, VolumeEffect};
 use crate::host::VolumeUsers;
 use crate::input::RequestId;
+use crate::members::disk_hangs;
 use crate::volumes::copies::{Cause, Promotion};
 use crate::volumes::data::{Fault, Seen};
 
@@ -133,7 +134,7 @@ impl Manager<'_> {
 
     pub(super) fn is_home_live(&self, volume: &str) -> bool {
         let home = self.volumes.home(volume);
-        home.is_some_and(|node| self.ctx.is_alive(&node))
+        home.is_some_and(|node| self.ctx.is_alive(&node) && !disk_hangs(&node, self.gossip))
     }
 
     /// A user promotes a copy on this node. The reply follows when it is unpacked.

@@ -11,7 +11,7 @@ use starling_wire::quorum::{
 use starling_wire::{NodeId, Time, VolumeHome};
 
 use super::Manager;
-use crate::members::DISCOVERY_TIME;
+use crate::members::{DISCOVERY_TIME, disk_hangs};
 use crate::saved::volumes as rows;
 use crate::volumes::quorum::{Poll, Voters};
 
@@ -171,7 +171,7 @@ impl Manager<'_> {
         };
         let (now, started) = (self.now, self.host.started());
         let is_gone = match self.gossip.state(&node) {
-            Some(state) => !state.is_live(),
+            Some(state) => !state.is_live() || disk_hangs(&node, self.gossip),
             None => now.since(started) >= DISCOVERY_TIME,
         };
         let grant = self.volumes.quorum.grants.get(&home.volume);

@@ -127,6 +127,7 @@ impl Worker {
         mounts::keep_prepared_empty(container);
         storage::resolve(client, &leader, container).await?;
         anonymous::mount(&shared, self.key, container, &image.volumes)?;
+        super::super::foreign::check_start(client, container).await?;
         let _pins = subpaths::resolve(client, shared.home.as_ref(), &self.name, container).await?;
         let container = &mut resolvers::ensure(&shared, client, container).await?;
         let launch = &mut secrets::resolve(launch)

@@ -141,7 +141,13 @@ fn reservations_and_placement_become_job_keys() {
 fn anonymous_volumes_are_per_container() {
     let (job, warnings) = service_with("volumes: [/cache, {type: volume, target: /b}]");
     assert_eq!(job.engine.unwrap().own_volumes, ["/cache", "/b"]);
-    assert_eq!((warnings.len(), warnings[0].line), (1, 4), "{warnings:?}");
+    assert!(warnings.is_empty(), "{warnings:?}");
+}
+
+#[test]
+fn a_bind_mount_can_be_marked_as_shared() {
+    let job = one("volumes: [{type: bind, source: /a, target: /b, x-starling: {shared: true}}]");
+    assert_eq!(job.volumes, ["/a:/b:shared"]);
 }
 
 #[test]

@@ -109,6 +109,7 @@ impl Plan {
         for capability in CAPABILITIES {
             label(capability.label, capability.value);
         }
+        label("containers", "docker");
         label("rack", &(node % 2).to_string());
         if self.uses("isolating") && self.has_log() {
             label(

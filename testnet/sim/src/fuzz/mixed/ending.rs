@@ -123,7 +123,7 @@ impl Run<'_> {
         }
     }
 
-    /// Only the user can know that a home lost its disk before the first write.
+    /// Only the user can know that a home lost its disk before the first write, or give up a lost host path.
     fn forget_unwritten(&mut self) {
         let homes = self.engines().flat_map(Engine::volumes);
         let lost = homes.filter(|it| {
@@ -134,7 +134,10 @@ impl Run<'_> {
                     .processes()
                     .any(|task| task.2.spec.volumes.contains(&it.volume))
         });
-        let names: SortedSet<_> = lost.map(|it| it.volume.clone()).collect();
+        let lost: Vec<_> = lost.cloned().collect();
+        self.forgotten
+            .extend(lost.iter().filter_map(|home| home.node));
+        let names: SortedSet<_> = lost.into_iter().map(|home| home.volume).collect();
         let entry = self
             .entry_from(0)
             .or_else(|| self.world.live().next().map(|it| it.node));

@@ -90,6 +90,8 @@ pub(super) const FEATURES: &[Feature] = &[
     row(PLAIN, 20, "apart=J"),
     row(PLAIN, 20, "spread"),
     row(PLAIN, 15, "volume"),
+    row(SERVICE, 20, "host-path"),
+    row(SERVICE, 20, "image-volume"),
     row(SERVICE, 15, "copies=1..2"),
     row(SERVICE, 45, "lost-after=5..15 holders=1..2"),
     row(SERVICE, 10, "keep"),

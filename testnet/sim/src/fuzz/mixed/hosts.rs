@@ -118,6 +118,18 @@ impl Run<'_> {
         {
             return Some(obstacle);
         }
+        let has_run_on = |machine: &&Machine| {
+            let starts = self.world.starts.iter();
+            let mut own = starts.filter(|(task, _)| job.ids.iter().any(|(id, _)| *id == task.job));
+            own.any(|(_, all)| all.iter().any(|(_, node)| *node == machine.node))
+        };
+        let is_full = |machine: &Machine| vacancies(machine, spec) == 0;
+        if spec.container.is_some()
+            && !spec.sharing.each_node
+            && self.world.live().filter(has_run_on).any(is_full)
+        {
+            return Some("the machine with its local data has no capacity");
+        }
         let needed = if spec.sharing.gang { spec.count } else { 1 };
         let free: u32 = self
             .world

@@ -8,12 +8,13 @@ use starling_wire::job::{Partition, Reconcile};
 use starling_wire::sizing::{Bounds, PerformanceTarget, TargetSource};
 use starling_wire::update::Order;
 use starling_wire::{
-    CopyPolicy, Digest, JobFile, JobSpec, Readiness, Restart, Schedule, SetMember, Sizing, Update,
+    Container, CopyPolicy, Digest, JobFile, JobSpec, Readiness, Restart, Schedule, SetMember,
+    Sizing, Update,
 };
 
 use super::plan::Step;
 use crate::load::{App, Program, Workload};
-use crate::sim::{SLOW_STOP, UNFETCHABLE};
+use crate::sim::{IMAGE_VOLUME, SLOW_STOP, UNFETCHABLE};
 
 /// With this variable, every third task fails until the first `retry`.
 pub(super) const FLAKY: &str = "SIM_FLAKY";
@@ -193,6 +194,15 @@ fn sizing(step: &Step) -> Sizing {
     sizing
 }
 
+fn container(spec: &mut JobSpec) -> &mut Container {
+    spec.container.get_or_insert_with(|| {
+        Box::new(Container {
+            image: "sim".into(),
+            ..Container::default()
+        })
+    })
+}
+
 fn set(spec: &mut JobSpec, step: &Step, key: &str, value: &str) {
     let number = step.number(key);
     match key {
@@ -235,6 +245,15 @@ fn set(spec: &mut JobSpec, step: &Step, key: &str, value: &str) {
         "apart" => spec.sharing.apart.push(value.into()),
         "spread" => spec.sharing.spread = Some("rack".into()),
         "volume" => spec.volumes = vec![format!("{}-data", spec.name)],
+        "host-path" => {
+            let mount = format!("/srv/{}:/data", spec.name);
+            container(spec).volumes.extend(mount.parse());
+        }
+        "image-volume" => {
+            container(spec);
+            spec.count = 1;
+            spec.env.insert(IMAGE_VOLUME.into(), "/db".into());
+        }
         "copies" | "lost-after" => {
             spec.count = 1;
             spec.volumes = ["data", "log"]

@@ -69,6 +69,8 @@ pub(super) struct Run<'a> {
     pub(super) destroyed: SortedSet<NodeId>,
     /// The machines that have lost data, including those that were restored.
     pub(super) erased: Vec<NodeId>,
+    /// Those of them whose data the user has given up.
+    pub(super) forgotten: SortedSet<NodeId>,
     /// The admins that were demoted, and whether each is promoted again when the faults end.
     pub(super) demoted: SortedMap<NodeId, bool>,
     pub(super) expelled: SortedSet<NodeId>,
@@ -102,6 +104,7 @@ impl Plan {
             backups: SortedMap::new(),
             destroyed: SortedSet::new(),
             erased: Vec::new(),
+            forgotten: SortedSet::new(),
             demoted: SortedMap::new(),
             expelled: SortedSet::new(),
             history: History::default(),

@@ -11,13 +11,16 @@ use super::client::Submitted;
 use super::hosts::permits;
 use super::job::{number_of, version_of};
 use super::run::{Failure, Run, Verdict};
-use crate::sim::{Machine, Runs};
+use crate::sim::{IMAGE_VOLUME, Machine, Runs};
 
 /// Time in which a node notices that it is in a minority, and completes a promotion that began before.
 const DETECTION_TIME: Duration = Duration::from_secs(15);
 
 /// Time in which a write reaches the holders of a healthy cluster: the interval, and two slow copies.
 const COPY_TIME: Duration = Duration::from_secs(20);
+
+/// Time in which all members of a healthy cluster learn and store where a task has created its data.
+const SETTLING_TIME: Duration = Duration::from_secs(5);
 
 /// Observations of the run so far.
 #[derive(Default)]
@@ -52,6 +55,8 @@ pub(super) struct History {
     overruled: SortedMap<NodeId, Time>,
     /// The times of the writes to each volume before the first fault.
     writes: SortedMap<String, SortedSet<Time>>,
+    /// The machine that has the host path or anonymous volume of each of the plan's jobs.
+    local_data: SortedMap<u32, NodeId>,
     /// Restored volumes of which another machine had a newer copy, with the time of their last write.
     outdated: SortedMap<(NodeId, String), Time>,
 }
@@ -109,6 +114,7 @@ impl Run<'_> {
             if runs.is_fetching(self.world.now()) {
                 verdicts.push(("status", self.early_status(machine, task, runs)));
             }
+            verdicts.extend(self.other_data(machine, runs).map(|it| ("same-data", it)));
             if !runs.spec.volume_copies.is_empty() {
                 verdicts.extend(
                     self.second_writer(machine, runs)
@@ -181,6 +187,18 @@ impl Run<'_> {
                     .entry(name.clone())
                     .or_default()
                     .insert(world.now());
+            }
+        }
+        for (machine, task, runs) in world.processes().filter(|_| self.first_fault.is_none()) {
+            let has_data = runs.spec.writes_host_path() || runs.spec.env.contains_key(IMAGE_VOLUME);
+            let start = world.starts.get(&task).and_then(|starts| starts.last());
+            if let Some(number) = number_of(&runs.spec)
+                && has_data
+                && !runs.spec.sharing.each_node
+                && !runs.is_fetching(world.now() - SETTLING_TIME)
+                && start.is_some_and(|(at, _)| world.now().since(*at) >= SETTLING_TIME)
+            {
+                history.local_data.entry(number).or_insert(machine.node);
             }
         }
         let records = world
@@ -332,6 +350,24 @@ impl Run<'_> {
             .into()
     }
 
+    /// A service that has a host path or an anonymous volume runs only on the machine with that data.
+    fn other_data(&self, machine: &Machine, runs: &Runs) -> Option<Verdict> {
+        let job = self.jobs.get(&number_of(&runs.spec)?)?;
+        let home = *self.history.local_data.get(&job.number)?;
+        Some(if home == machine.node {
+            Verdict::Holds
+        } else if !runs.spec.writes_host_path() && job.counts.last() > Some(&1) {
+            Verdict::Excused("several replicas have an anonymous volume each")
+        } else if self.forgotten.contains(&home) {
+            Verdict::Excused("the user has given up the data of an erased machine")
+        } else {
+            Verdict::Violated(format!(
+                "{} runs on {:?}, but its data is on {home:?}",
+                runs.spec.name, machine.node
+            ))
+        })
+    }
+
     /// A task does not continue from a backup while a newer copy exists.
     fn outdated_data(&self, machine: &Machine, runs: &Runs) -> Verdict {
         let outdated = runs.spec.volumes.first().and_then(|name| {
@@ -438,15 +474,14 @@ impl Run<'_> {
         )
     }
 
-    /// Two versions of an at-most-once replica do not run at once, nor do those of a single replica in one volume.
+    /// Two versions of an at-most-once replica do not run at once, nor do those of a single replica in one directory.
     fn exclusive(&self, job: &Submitted) -> Option<Verdict> {
         let (spec, is_leased) = (&job.spec, job.spec.partition == Partition::Stop);
         let is_single = spec.restart == Restart::Always
             && job.counts.last() == Some(&1)
             && !spec.sharing.each_node;
-        if spec.restart != Restart::Always
-            || (!is_leased && (!is_single || spec.volumes.is_empty()))
-        {
+        let has_data = !spec.volumes.is_empty() || spec.writes_host_path();
+        if spec.restart != Restart::Always || (!is_leased && (!is_single || !has_data)) {
             return None;
         }
         let overlap = self.processes_of(job).find(|(here, one, _)| {

@@ -71,6 +71,9 @@ impl World {
             let input = Input::Storage { failing };
             self.push(self.now, at, Action::Input(Box::new(input)));
         }
+        if let Some(input) = self.machines.at_mut(at).disk.commit.hang_change() {
+            self.push(self.now, at, Action::Input(Box::new(input)));
+        }
     }
 
     /// Completes a transaction, unless the disk is stalled.

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
-use starling_engine::{CpuTime, Input, TaskEvent};
+use starling_engine::{CpuTime, Input, TaskEvent, VolumeEvent};
 use starling_wire::job::Partition;
 use starling_wire::{Epoch, JobSpec, Outcome, TaskId, Time};
 
 use super::{
-    Calls, End, FAILURE_DELAY, PROGRESS_INTERVAL, Runs, Script, exit_code, grace, number,
-    ready_after, script, seconds,
+    Calls, End, FAILURE_DELAY, IMAGE_VOLUME, PROGRESS_INTERVAL, Runs, Script, exit_code, grace,
+    number, ready_after, script, seconds,
 };
 use crate::case::SERVICE;
 use crate::sim::disk::Condition;
@@ -177,6 +177,14 @@ impl World {
         }
         let started = Input::Task(TaskEvent::Started { task, epoch });
         self.push(begins, at, Action::Input(Box::new(started)));
+        if let Some(path) = spec.env.get(IMAGE_VOLUME) {
+            let mounted = Input::Volume(VolumeEvent::Anonymous {
+                task,
+                paths: vec![path.clone()],
+                has_just_started: true,
+            });
+            self.push(begins, at, Action::Input(Box::new(mounted)));
+        }
         if let Some(after) = ready_after(spec) {
             self.gets_ready(begins + after, at, task, epoch);
         }

@@ -9,7 +9,7 @@ use starling_wire::{Container, JobId, JobSpec};
 use super::{HEALTHY, NEVER, SECOND, complete, formed, replacing, running, service};
 
 /// A service whose tasks take three seconds to exit.
-fn mounting(mount: &str, count: u32, check: &[&str]) -> JobSpec {
+pub(super) fn mounting(mount: &str, count: u32, check: &[&str]) -> JobSpec {
     let container = Container {
         image: "db".into(),
         volumes: vec![mount.parse().unwrap()],
@@ -79,6 +79,7 @@ fn an_explicit_start_first_is_obeyed() {
 fn replicas_on_separate_nodes_never_meet_the_other_version_in_an_update_or_its_rollback() {
     for (seed, count) in (0..9).zip([1, 2, 3].into_iter().cycle()) {
         let (mut world, nodes) = formed(seed, count as usize);
+        let database = |count, check| mounting("/srv/db:/data:shared", count, check);
         let old = start(&mut world, database(count, HEALTHY));
         let new = replacing(old, database(count, HEALTHY));
         let new = world.submit(nodes[0], new).unwrap();

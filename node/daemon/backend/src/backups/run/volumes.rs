@@ -55,7 +55,9 @@ impl Run<'_> {
         &mut self,
         nodes: &Inventories,
     ) -> Result<(Vec<Source>, Vec<BTreeSet<String>>), ApiError> {
-        let (homes, mut sources) = (self.cluster.list_volumes().await?.items, Vec::new());
+        let mut homes = self.cluster.list_volumes().await?.items;
+        homes.retain(|home| !starling_engine::is_local_data(&home.name));
+        let mut sources = Vec::new();
         for home in &homes {
             let is_live = matches!(home.node_state, Some(NodeState::Alive | NodeState::Suspect));
             let problem = if is_live {

@@ -150,7 +150,7 @@ impl Placer<'_> {
         } else {
             describe_capacity(&job.spec)
         };
-        let text = self.describe_binding(&job.spec, text, ctx)
+        let text = self.describe_binding(job, text, ctx)
             + &self.describe_holds(key.job, ctx)
             + &explain::describe_missing_routes(&job.spec, ctx);
         if let Some(job) = self.jobs.get_mut(&key.job) {
