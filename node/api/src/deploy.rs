@@ -63,6 +63,33 @@ pub struct RolloutCheck {
     pub declarations: BTreeMap<String, crate::Declaration>,
     /// The new quota of each project whose quota changes first.
     pub quotas: BTreeMap<String, BTreeMap<String, crate::Quantity>>,
+    /// Whether the jobs' Compose projects are stopped first, with `POST /v1/take-over`. Default: `false`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub takes_over: bool,
+}
+
+/// The jobs that succeed the services of a Compose project.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct TakeOver {
+    /// The jobs that are about to be submitted or declared.
+    pub jobs: Vec<crate::JobRequest>,
+}
+
+/// The result of taking over from Compose.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TakenOver {
+    /// The containers that were stopped.
+    pub stopped: Vec<StoppedContainer>,
+}
+
+/// A container of Docker Compose that was stopped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StoppedContainer {
+    /// Its name in the container runtime.
+    pub name: String,
+    /// The node that has it.
+    pub node: crate::NodeRef,
 }
 
 /// The result of a check that has passed.

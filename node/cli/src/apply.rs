@@ -48,6 +48,9 @@ pub struct ApplyArgs {
     /// Pull the images from their registries first, and update the jobs whose images have changed
     #[arg(long)]
     pull: bool,
+    /// Stop the Docker Compose project of the same name first, and continue with its data
+    #[arg(long)]
+    take_over: bool,
     #[command(flatten)]
     submitting: Submitting,
     #[command(flatten)]
@@ -199,6 +202,7 @@ pub(crate) async fn apply(args: ApplyArgs) -> Result<ExitCode, CliError> {
         file: &file,
         within: Duration::from_millis(within),
         detach: args.detach,
+        takes_over: args.take_over,
     };
     let applied = rollout.execute(&plan).await?;
     if let (true, [one]) = (flags.wait, &applied[..]) {

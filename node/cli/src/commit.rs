@@ -111,6 +111,7 @@ pub async fn apply_commit(args: CommitArgs) -> Result<ExitCode, CliError> {
         file: &file,
         within: DEPENDENCY_TIMEOUT,
         detach: true,
+        takes_over: false,
     }
     .execute(&plan)
     .await?;

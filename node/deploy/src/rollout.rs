@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use starling_api::text::{plain, span};
 use starling_api::{
     ApiError, Applied, ClientError, JobDetail, JobRequest, JobState, PlanAction as Action,
-    UpdateState, codes,
+    TakeOver, UpdateState, codes,
 };
 use starling_jobfile::desired_jobs::DesiredJob;
 use starling_request::spec_from_request;
@@ -40,6 +40,8 @@ pub struct Rollout<'a> {
     pub within: Duration,
     /// Whether to return without waiting for updates.
     pub detach: bool,
+    /// Whether the Compose projects with the same names are stopped first.
+    pub takes_over: bool,
 }
 
 impl Rollout<'_> {
@@ -54,6 +56,9 @@ impl Rollout<'_> {
             let order = order(wanted)?;
             let mut projects = self.declarable_projects(plan).await?;
             self.check(plan, &projects).await?;
+            if self.takes_over {
+                self.take_over().await?;
+            }
             for quota in &plan.quotas {
                 quota.apply(self.deployer).await?;
             }
@@ -144,6 +149,23 @@ impl Rollout<'_> {
                 false => Err(DeployError::Other(failures.join("\n  "))),
             }
         })
+    }
+
+    async fn take_over(&self) -> Result<(), DeployError> {
+        let jobs = self.file.wanted.jobs.iter().map(request).collect();
+        let mut answer = self.deployer.client.take_over(&TakeOver { jobs }).await?;
+        let Some(taken) = answer.next().await.transpose()? else {
+            let text = "the daemon closed the connection while it stopped the containers; repeat the command";
+            return Err(DeployError::Other(text.to_owned()));
+        };
+        for container in taken.stopped {
+            self.deployer.note(&plain(&format!(
+                "stopped the container {} on {}",
+                container.name,
+                container.node.label()
+            )));
+        }
+        Ok(())
     }
 
     /// Waits for the removed jobs whose data a new or changed job takes over, as after a rename. Otherwise a host could

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use axum::response::IntoResponse;
 use axum::response::sse::{self, KeepAlive, Sse};
 use futures::{Stream, StreamExt, stream};
 use serde::Serialize;
@@ -36,6 +37,16 @@ pub(crate) fn sse<T: Serialize + Send + 'static>(
         }))
         .map(Ok);
     Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL))
+}
+
+/// Sends the result of work that may outlast a request's timeout as the only event. The work continues without its client.
+pub(crate) fn single_result<T: Serialize + Send + 'static>(
+    work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
+    stop: CancellationToken,
+) -> impl IntoResponse {
+    let result = stream::once(starling_spawn::spawn(work))
+        .map(|joined| joined.unwrap_or_else(|error| Err(ApiError::internal(error.to_string()))));
+    sse(result.boxed(), stop)
 }
 
 fn event<T: Serialize>(item: Result<T, ApiError>) -> sse::Event {

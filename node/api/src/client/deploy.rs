@@ -7,6 +7,7 @@ use super::escape;
 use crate::{
     Answer, CheckRequest, Checked, Client, ClientError, Declaration, DeclaredProject, DeployEvent,
     DeployRequest, JobFileView, PlanView, RevisionRef, RevisionView, SourceFile, Streamed,
+    TakeOver, TakenOver,
 };
 
 impl Client {
@@ -18,6 +19,13 @@ impl Client {
     /// Checks that the caller may submit these jobs, without changing anything.
     pub async fn check(&self, request: &CheckRequest) -> Result<Checked, ClientError> {
         self.post("/v1/check", Some(request)).await
+    }
+
+    /// Stops the Compose projects that these jobs succeed, and makes their data that of the jobs. The one item of the
+    /// stream follows when they have stopped.
+    pub async fn take_over(&self, request: &TakeOver) -> Result<Streamed<TakenOver>, ClientError> {
+        let body = self.encoded(request)?;
+        self.stream_of(Method::POST, "/v1/take-over", body).await
     }
 
     /// Has the daemon apply a file, and streams the progress. Dropping the stream does not cancel the operation.

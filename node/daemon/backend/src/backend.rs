@@ -59,6 +59,9 @@ impl Backend for Cluster {
             },
         };
         warnings.extend(self.namesake_warning(&spec).await);
+        if spec.container.is_some() {
+            warnings.extend(self.move_in(vec![spec.clone()]).await?);
+        }
         let has_files = spec.contents().next().is_some();
         // Protects the files from eviction until the accepted job pins them.
         let held = self.contents.check_files(&spec).await?;

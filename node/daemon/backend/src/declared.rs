@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
-use starling_api::{ApiError, DeclaredProject, DeclaredState, RevisionView, SetProject, codes};
+use starling_api::{
+    ApiError, DeclaredProject, DeclaredState, RevisionView, SetProject, StoppedContainer, codes,
+};
 use starling_content::Hold;
 use starling_engine::declared::{
     Apply, Change, Check, Edit, Progress, Provenance, Subject, name_of,
@@ -77,6 +79,10 @@ impl Projects for Cluster {
 
     async fn check_rollout(&self, proposal: Proposal) -> Result<(), ApiError> {
         self.check_proposal(proposal).await
+    }
+
+    async fn take_over(&self, jobs: Vec<JobSpec>) -> Result<Vec<StoppedContainer>, ApiError> {
+        self.stop_predecessors(jobs).await
     }
 
     async fn stop_project(&self, project: String) -> Result<DeclaredProject, ApiError> {
@@ -164,7 +170,17 @@ impl Cluster {
             stops,
             changes,
             quotas: requested,
+            takes_over,
         } = proposal;
+        let all = jobs
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| !updates.contains(at));
+        let all = all
+            .map(|(_, spec)| spec)
+            .chain(changes.iter().flat_map(|change| &change.jobs));
+        self.check_arrival(all.cloned().collect(), takes_over)
+            .await?;
         let mut quotas = SortedMap::new();
         for (name, quota) in requested {
             let change = SetProject {
@@ -290,6 +306,7 @@ impl Cluster {
             self.require_follow(&project).await?;
         }
         let specs = apply.jobs.clone();
+        let unchecked = self.move_in(specs.clone()).await?;
         // The second check finds a command that another node has accepted at the same moment.
         self.check_base(&project, merges, source).await?;
         self.write(Change::Apply(apply)).await?;
@@ -309,6 +326,7 @@ impl Cluster {
             .local
             .read(move |engine| view_after(engine, &project, &specs))
             .await?;
+        view.warnings.extend(unchecked);
         for one in prepared.into_iter().filter(|it| !it.is_running) {
             let (name, spec) = (one.spec.name.clone(), one.spec);
             let more = self

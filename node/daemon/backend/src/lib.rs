@@ -29,6 +29,7 @@ mod links;
 mod lookup;
 mod membership;
 mod metrics;
+mod moving_in;
 mod node_service;
 pub mod notify;
 mod offers;

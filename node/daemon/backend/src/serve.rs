@@ -263,6 +263,15 @@ async fn dispatch(
         PeerRequest::Volume(VolumeRequest::Adopt { volume, force }) => {
             respond::<call::Adopt>(reply, &local.adopt_volume(volume, force).await).await;
         }
+        PeerRequest::Volume(VolumeRequest::Survey(sources)) => {
+            respond::<super::moving_in::Survey>(reply, &local.survey(sources).await).await;
+        }
+        PeerRequest::Volume(VolumeRequest::StopForeign(ids)) => {
+            respond::<super::moving_in::StopForeign>(reply, &local.stop_foreign(&ids).await).await;
+        }
+        PeerRequest::Volume(VolumeRequest::MoveIn(data)) => {
+            respond::<super::moving_in::MoveIn>(reply, &local.move_in(data).await).await;
+        }
         PeerRequest::Volume(VolumeRequest::Remove(volume)) => {
             respond::<call::Remove>(reply, &local.remove_volume(volume).await).await;
         }

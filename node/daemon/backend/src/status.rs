@@ -27,6 +27,10 @@ impl NodeService {
         found
             .problems
             .extend(trust.map(|text| (HealthLevel::Warning, None, text)));
+        let rivals = self.rival_containers().await?.into_iter();
+        found
+            .problems
+            .extend(rivals.map(|(job, text)| (HealthLevel::Error, Some(job), text)));
         let closed = self.services.closed_ports().await.into_iter();
         found
             .problems

@@ -12,6 +12,7 @@ pub mod logs;
 pub mod reply;
 pub mod secrets;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -234,6 +235,22 @@ pub enum VolumeRequest {
     Promote { volume: String, older: bool },
     /// Makes the node's existing data the volume.
     Adopt { volume: String, force: bool },
+    /// Which of these volumes and host paths the node has, and the containers of other tools.
+    Survey(Vec<String>),
+    /// Stops containers of other tools, by their IDs and in this order.
+    StopForeign(Vec<String>),
+    /// Makes the node the home of data that another tool has left.
+    MoveIn(Inheritance),
+}
+
+/// The data that a node takes over from another tool.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inheritance {
+    /// The names of its rows in the table of homes.
+    pub homes: BTreeSet<String>,
+    /// The anonymous volumes of each service, `PROJECT/NAME`, by their paths.
+    pub anonymous: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 /// A request between ingress nodes. Requests from other nodes get no response.
@@ -267,7 +284,7 @@ const LONG_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// Timeout for pulling an image.
 const PULL_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// Timeout for deleting a volume.
+/// Timeout for deleting a volume, or for stopping the containers that use it.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl PeerRequest {
@@ -288,10 +305,13 @@ impl PeerRequest {
             | Self::Secret(secrets::SecretCall::Offer(_) | secrets::SecretCall::Compare { .. })
             | Self::Secret(secrets::SecretCall::BackUp(_) | secrets::SecretCall::HandOver(..))
             | Self::Content(ContentRequest::KeepResults(..))
+            | Self::Volume(VolumeRequest::Survey(_) | VolumeRequest::MoveIn(_))
             | Self::Volume(VolumeRequest::Use(_)) => LONG_RESPONSE_TIMEOUT,
-            Self::Volume(VolumeRequest::Remove(_) | VolumeRequest::RemoveLeftovers(_)) => {
-                REMOVAL_TIMEOUT
-            }
+            Self::Volume(
+                VolumeRequest::Remove(_)
+                | VolumeRequest::RemoveLeftovers(_)
+                | VolumeRequest::StopForeign(_),
+            ) => REMOVAL_TIMEOUT,
             Self::Volume(VolumeRequest::Promote { .. } | VolumeRequest::Adopt { .. }) => {
                 RECOVERY_TIMEOUT
             }

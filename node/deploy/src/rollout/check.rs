@@ -15,7 +15,10 @@ impl Rollout<'_> {
         let (declared, mut positions): (Vec<usize>, Vec<usize>) =
             (0..wanted.len()).partition(|at| is_declared(&wanted[*at].job, projects));
         positions.retain(|at| plan.steps[*at].action != Action::Unchanged);
-        let mut rollout = RolloutCheck::default();
+        let mut rollout = RolloutCheck {
+            takes_over: self.takes_over,
+            ..RolloutCheck::default()
+        };
         for (index, at) in positions.iter().enumerate() {
             if plan.steps[*at]
                 .how

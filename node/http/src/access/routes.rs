@@ -77,6 +77,7 @@ pub(crate) const ROUTES: &[(&str, Access, Audited)] = &[
     ("POST /v1/jobs",                     Deployer,     Change("submit job")),
     ("POST /v1/estimate",                 Viewer,       Read),
     ("POST /v1/check",                    Deployer,     Preview("check jobs")),
+    ("POST /v1/take-over",                Admin,        Change("take over from Compose")),
     ("POST /v1/plan",                     Deployer,     Preview("plan file")),
     ("POST /v1/apply",                    Deployer,     Change("apply file")),
     ("GET /v1/jobs/{id}",                 Viewer,       Read),

@@ -39,6 +39,8 @@ pub struct Proposal {
     pub changes: Vec<ProjectChange>,
     /// The quotas that are set first, by project.
     pub quotas: BTreeMap<String, BTreeMap<String, Quantity>>,
+    /// Whether the jobs' Compose projects are stopped first.
+    pub takes_over: bool,
 }
 
 /// A project, and a host that it publishes.
@@ -66,6 +68,11 @@ pub trait Projects: Send + Sync {
     async fn declare(&self, change: ProjectChange) -> Result<DeclaredProject, ApiError>;
     /// Fails as a part of the deployment would, and changes nothing.
     async fn check_rollout(&self, proposal: Proposal) -> Result<(), ApiError>;
+    /// Stops the Compose projects that these jobs succeed.
+    async fn take_over(
+        &self,
+        jobs: Vec<JobSpec>,
+    ) -> Result<Vec<starling_api::StoppedContainer>, ApiError>;
     async fn stop_project(&self, project: String) -> Result<DeclaredProject, ApiError>;
     async fn history(&self, project: String) -> Result<Vec<RevisionView>, ApiError>;
     /// The change that returns to a revision, without an author.

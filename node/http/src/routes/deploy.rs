@@ -9,7 +9,7 @@ use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use starling_api::{
     ApiError, CheckRequest, Checked, ClientError, DeployEvent, DeployEventKind, DeployRequest,
-    JobFileView, PlanView, codes,
+    JobFileView, PlanView, TakeOver, TakenOver, codes,
 };
 use starling_deploy::plan::Plan;
 use starling_deploy::source::Source;
@@ -28,7 +28,7 @@ use crate::backend::projects::{Proposal, about_job};
 use crate::deployments::Operation;
 use crate::extract::{Body, LargeBody, Segment};
 use crate::reply::Reply;
-use crate::sse::sse;
+use crate::sse::{single_result, sse};
 use crate::state::App;
 
 /// Maximum number of unread progress events. Further events are discarded, so that a client cannot delay a deployment.
@@ -37,6 +37,7 @@ const MAX_UNREAD: usize = 1024;
 pub(crate) fn routes() -> OpenApiRouter<App> {
     OpenApiRouter::new()
         .routes(routes!(check))
+        .routes(routes!(take_over))
         .routes(routes!(plan))
         .routes(routes!(apply))
         .routes(routes!(down))
@@ -109,8 +110,45 @@ async fn check(
     }
     proposal.updates = rollout.updates.into_iter().collect();
     proposal.quotas = rollout.quotas;
+    proposal.takes_over = rollout.takes_over;
     app.backend.check_rollout(proposal).await?;
     Ok(Json(checked))
+}
+
+/// Stop the Compose projects that jobs succeed
+///
+/// Stops the containers whose Compose project has the name of a job's project, and makes their data that of the jobs.
+/// The containers are not removed. One server-sent event follows when they have stopped: a TakenOver, or an event named
+/// `error` with an ApiError. Submit or declare the jobs next.
+#[utoipa::path(
+    post,
+    path = "/v1/take-over",
+    operation_id = "take_over",
+    tag = "jobs",
+    request_body = TakeOver,
+    responses(
+        (status = 200, body = TakenOver, content_type = "text/event-stream", description = "The stopped containers"),
+        (status = 413, body = ApiError, description = "Larger than 16 MiB"),
+        (status = 422, body = ApiError, description = "A job is invalid"),
+    )
+)]
+async fn take_over(
+    State(app): State<App>,
+    caller: Caller,
+    LargeBody(request, _memory): LargeBody<TakeOver>,
+) -> Reply<impl IntoResponse> {
+    let mut specs = Vec::new();
+    for (at, job) in request.jobs.into_iter().enumerate() {
+        let spec = spec_from_request(job).map_err(|error| about_job(at, error))?;
+        caller.acts_on(&spec.project);
+        specs.push(spec);
+    }
+    let backend = app.backend;
+    let work = async move {
+        let stopped = backend.take_over(specs).await?;
+        Ok(TakenOver { stopped })
+    };
+    Ok(single_result(work, app.stop))
 }
 
 /// Preview the changes that a file would make
@@ -313,6 +351,7 @@ const fn rollout<'a>(deployer: Deployer<'a>, file: &'a Source) -> Rollout<'a> {
         file,
         within: DEPENDENCY_TIMEOUT,
         detach: false,
+        takes_over: false,
     }
 }
 

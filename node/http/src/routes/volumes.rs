@@ -3,7 +3,6 @@
 use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
-use futures::{StreamExt, stream};
 use serde::Deserialize;
 use starling_api::{
     AdoptVolume, Answer, ApiError, CopyVolume, ForgetVolume, PromoteVolume, RemovedVolume,
@@ -15,7 +14,7 @@ use crate::access::Caller;
 use crate::backend::VolumeChange;
 use crate::extract::{Body, Params, Segment};
 use crate::reply::Reply;
-use crate::sse::sse;
+use crate::sse::{single_result, sse};
 use crate::state::App;
 
 #[derive(Default, Deserialize, IntoParams)]
@@ -95,13 +94,11 @@ pub(crate) async fn adopt(
 /// if the client disconnects.
 fn recover(app: App, name: String, change: VolumeChange) -> impl IntoResponse {
     let backend = app.backend;
-    let changed = starling_spawn::spawn(async move {
+    let work = async move {
         let home = backend.change_volume(name.clone(), change).await?;
         home.ok_or_else(|| ApiError::not_found("volume", &name))
-    });
-    let changed = stream::once(changed)
-        .map(|joined| joined.unwrap_or_else(|error| Err(ApiError::internal(error.to_string()))));
-    sse(changed.boxed(), app.stop)
+    };
+    single_result(work, app.stop)
 }
 
 /// List named volumes and their homes

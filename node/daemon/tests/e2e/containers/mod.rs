@@ -18,6 +18,7 @@ mod kube;
 mod large_image;
 mod manifest;
 mod measured;
+mod moving_in;
 mod names;
 mod pods;
 mod private_runtime;

@@ -72,6 +72,7 @@ fn rule(request: &PeerRequest) -> Rule {
         Peer::MakeFaults(_) | Peer::EndFaults(_) => Rule::Admin("inject faults"),
         Peer::Volume(Volume::Remove(_) | Volume::RemoveLeftovers(_) | Volume::Copy { .. })
         | Peer::Volume(Volume::Promote { .. } | Volume::Adopt { .. })
+        | Peer::Volume(Volume::Survey(_) | Volume::StopForeign(_) | Volume::MoveIn(_))
         | Peer::Content(Content::Archive(
             ArchiveRequest::Export { .. } | ArchiveRequest::Import { .. },
         )) => Rule::Admin("read or change the volumes of other nodes"),
