@@ -21,7 +21,7 @@ use crate::items::Items;
 use crate::metric::Metric;
 pub use crate::outcome::Outcome;
 use crate::pipeline::Pipeline;
-pub use crate::policy::{Partition, Reconcile, Restart};
+pub use crate::policy::{MIN_GRANTORS, Partition, Reconcile, Restart};
 use crate::publish::Publish;
 use crate::readiness::Readiness;
 use crate::route::Route;

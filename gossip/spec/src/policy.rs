@@ -1,7 +1,14 @@
 //! Policies for tasks that exit or become unreachable in a network partition.
 
 use serde::{Deserialize, Serialize};
+use starling_placement::Priority;
 use starling_types::newer::extensible;
+
+use crate::error::SpecError;
+use crate::job::JobSpec;
+
+/// Minimum number of owners of which a majority survives the loss of one.
+pub const MIN_GRANTORS: usize = 3;
 
 /// Whether a task is restarted after it exits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +40,10 @@ pub enum Partition {
     /// the task before the owners can lease it to another node.
     #[serde(rename = "stop")]
     Stop,
+    /// For a single task that finishes: it starts with a lease that does not expire. No partition stops it, and it is
+    /// not rescheduled while it may still run.
+    #[serde(rename = "wait")]
+    Wait,
 }
 
 extensible!(Partition, Partition::default());
@@ -42,6 +53,62 @@ impl Partition {
     #[allow(clippy::trivially_copy_pass_by_ref)] // serde passes it by reference.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+}
+
+impl JobSpec {
+    /// Whether its task, or that of each run, waits for an unreachable host if the job has that many `owners`. In a pair
+    /// the survivor must be able to continue, and a pinned task has no second node to run on.
+    pub fn waits_for_host(&self, owners: usize) -> bool {
+        let is_each_node = self.schedule.as_ref().is_some_and(|it| it.each_node);
+        self.partition == Partition::Wait
+            && owners >= MIN_GRANTORS
+            && !self.is_pinned()
+            && !is_each_node
+    }
+
+    /// Whether its tasks start only with a lease from a majority of that many `owners`.
+    pub fn needs_lease(&self, owners: usize) -> bool {
+        self.partition == Partition::Stop || self.waits_for_host(owners)
+    }
+
+    /// Whether its tasks may be stopped, and started again, to make room for others. A best-effort job asks for that.
+    pub fn may_be_interrupted(&self) -> bool {
+        self.partition != Partition::Wait || self.priority() == Priority::BestEffort
+    }
+
+    /// The setting that excludes [`Partition::Wait`], if there is one.
+    pub fn obstacle_to_waiting(&self) -> Option<&'static str> {
+        let obstacles = [
+            (self.restart == Restart::Always, "`restart = \"always\"`"),
+            (self.count != 1 || self.items.is_some(), "several tasks"),
+            (self.sharing.gang, "`gang`"),
+            (self.batch.needs_host(), "`offers` or `keep_alive`"),
+            (!self.sizing.is_default(), "a target or an automatic size"),
+            (self.replace_after_ms > 0, "`replace_after`"),
+            (!self.reconcile.is_default(), "`reconcile`"),
+        ];
+        obstacles
+            .into_iter()
+            .find_map(|(is_set, setting)| is_set.then_some(setting))
+    }
+
+    pub(crate) fn check_partition(&self) -> Result<(), SpecError> {
+        match (self.partition, self.obstacle_to_waiting()) {
+            (Partition::Stop, _) if !self.reconcile.is_default() => Err(SpecError::new(
+                "reconcile",
+                "with partition = stop, a task never has two instances to choose from",
+                "omit `reconcile` or `partition`",
+            )),
+            (Partition::Wait, Some(setting)) => Err(SpecError::new(
+                "partition",
+                format!(
+                    "`wait` is for a single task that finishes, and not for a job with {setting}"
+                ),
+                "omit `partition`",
+            )),
+            _ => Ok(()),
+        }
     }
 }
 

@@ -21,8 +21,8 @@ pub struct Sharing {
     /// The priority, if it was specified. See [`JobSpec::priority`].
     #[serde(rename = "p", skip_serializing_if = "Option::is_none")]
     pub priority: Option<Priority>,
-    /// Whether tasks of a higher priority may preempt the job's tasks. The engine sets it on submission, so it is false
-    /// only for jobs that an older version accepted.
+    /// Whether tasks of a higher priority may preempt the job's tasks. The engine sets it on submission. It is false
+    /// with `partition = "wait"`, and for jobs that an older version accepted.
     #[serde(rename = "v", skip_serializing_if = "std::ops::Not::not")]
     pub preemptible: bool,
     /// The named resources of each task, in thousandths of an item.

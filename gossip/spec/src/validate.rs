@@ -56,7 +56,7 @@ impl JobSpec {
                 return Err(SpecError::new(
                     "partition",
                     "`stop` applies only to processes, because nothing stops a container in time while the daemon is down",
-                    "omit `partition` or `image`",
+                    "omit `partition`, or use `wait` for a single task that finishes",
                 ));
             }
             if self.fence {
@@ -174,13 +174,7 @@ impl JobSpec {
                 "specify at most 30d",
             ));
         }
-        if self.partition == Partition::Stop && !self.reconcile.is_default() {
-            return Err(SpecError::new(
-                "reconcile",
-                "with partition = stop, a task never has two instances to choose from",
-                "omit `reconcile` or `partition`",
-            ));
-        }
+        self.check_partition()?;
         if self.attempts == 0 {
             return Err(SpecError::new(
                 "attempts",

@@ -74,7 +74,8 @@ impl JobSpec {
             original: None,
             ..self.clone()
         };
-        (spec.group.version, spec.sharing.preemptible) = (None, true);
+        spec.group.version = None;
+        spec.sharing.preemptible = spec.may_be_interrupted();
         spec.group.skips_stages = false;
         spec
     }

@@ -38,6 +38,13 @@ pub enum PartitionPolicy {
         value(help = "At most once: only one side runs the task")
     )]
     Stop,
+    /// For a single task that finishes: it starts with the agreement of a majority of the job's owners, and is neither
+    /// stopped nor rescheduled while its node is unreachable.
+    #[cfg_attr(
+        feature = "clap",
+        value(help = "A single task waits for its node, and is not preempted")
+    )]
+    Wait,
 }
 
 /// When to pull a container image from its registry.

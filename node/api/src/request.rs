@@ -309,7 +309,8 @@ pub struct JobRequest {
     /// counts as failed. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<Quantity>,
-    /// Behaviour during a network partition: `keep` runs each task at least once, `stop` at most once. Default: `keep`.
+    /// Behaviour during a network partition: `keep` runs each task at least once, and `stop` at most once. `wait` lets a
+    /// single task finish on its node. Default: `wait` for schedules and for the one-time jobs of a project's file if they have one task, and otherwise `keep`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition: Option<PartitionPolicy>,
     /// Which instance of a duplicated task to keep when a network partition heals. Default: `longest-running`.

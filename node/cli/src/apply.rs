@@ -176,7 +176,7 @@ pub(crate) async fn apply(args: ApplyArgs) -> Result<ExitCode, CliError> {
     let deployer = deployer_for(&client, flags.json);
     files::send_all(&client, file.prepare_files().await?).await?;
     images::build(&client, &mut file.wanted.jobs).await?;
-    bind_mounts::check(&client, &file.wanted.jobs).await?;
+    bind_mounts::pin(&client, &mut file.wanted.jobs).await?;
     file.fit_and_store(deployer).await?;
     if args.pull {
         crate::outdated::pull(&client, &mut file.wanted.jobs).await?;

@@ -1,13 +1,13 @@
-//! Checks that jobs that mount local directories run on the local node.
+//! Keeps the jobs that mount local directories on the local node.
 
-use starling_api::{Client, Target};
+use starling_api::{Client, Target, VolumeView};
 use starling_jobfile::compose::place;
 use starling_jobfile::desired_jobs::DesiredJob;
 
 use crate::error::CliError;
 
-/// Fails if a job mounts a local directory but could run on another node.
-pub(crate) async fn check(client: &Client, jobs: &[DesiredJob]) -> Result<(), CliError> {
+/// Pins each job that mounts a local directory to the local node. Fails if one must run on another node.
+pub(crate) async fn pin(client: &Client, jobs: &mut [DesiredJob]) -> Result<(), CliError> {
     if jobs.iter().all(|one| one.local.is_none()) {
         return Ok(());
     }
@@ -20,9 +20,10 @@ pub(crate) async fn check(client: &Client, jobs: &[DesiredJob]) -> Result<(), Cl
             me.next().map(|node| node.name)
         }
     };
+    let homes = client.volumes().await?.items;
     let errors: Vec<_> = jobs
-        .iter()
-        .filter_map(|one| elsewhere(one, me.as_deref()))
+        .iter_mut()
+        .filter_map(|one| pin_job(one, me.as_deref(), &homes).err())
         .collect();
     match errors.is_empty() {
         true => Ok(()),
@@ -30,43 +31,79 @@ pub(crate) async fn check(client: &Client, jobs: &[DesiredJob]) -> Result<(), Cl
     }
 }
 
-/// Returns an error message if a job mounts a local directory and is not pinned to the node `me`.
-fn elsewhere(one: &DesiredJob, me: Option<&str>) -> Option<String> {
-    let (line, directory) = one.local.as_ref()?;
-    let remedy = match me {
-        Some(me) if place(&one.job) == Some(me) => return None,
-        Some(me) => format!("pin it to this node with `--on {me}`"),
-        None => "use the local daemon, without --api".to_owned(),
+/// Pins a job to the node `me` if it mounts a local directory. The error is a message for the user.
+fn pin_job(one: &mut DesiredJob, me: Option<&str>, homes: &[VolumeView]) -> Result<(), String> {
+    let Some((line, path)) = &one.local else {
+        return Ok(());
     };
-    Some(format!(
-        "{line}: `{directory}` is a local directory, but `{}` could run on another node; {remedy}, or use a named \
-         volume or an absolute path that exists on every node",
-        one.name()
-    ))
+    let (project, name) = one.key();
+    let prefix = format!("{project}/{name}:host:");
+    let refuse = |problem: String| {
+        Err(format!(
+            "{line}: `{path}` is a path on this machine, but {problem}"
+        ))
+    };
+    let alternative = "or use a named volume or an absolute path";
+    let Some(me) = me else {
+        return refuse(format!(
+            "the daemon may be on another one; omit --api, {alternative}"
+        ));
+    };
+    let elsewhere = homes
+        .iter()
+        .find(|home| home.name.starts_with(&prefix) && home.node.label() != me);
+    match (place(&one.job), elsewhere) {
+        (Some(node), _) if node == me => Ok(()),
+        (Some(node), _) => refuse(format!(
+            "`{name}` must run on {node}; run the command there, {alternative}"
+        )),
+        (None, _) if one.once_per_node || one.job.on.is_some() => refuse(format!(
+            "`{name}` runs on each node; use `configs`, {alternative}"
+        )),
+        (None, Some(home)) => refuse(format!(
+            "`{name}` has its data on {}; run the command there, or copy the data here and add `--on {me}`",
+            home.node.label()
+        )),
+        (None, None) => {
+            one.job.add_constraints(Some(format!("name={me}")));
+            Ok(())
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use starling_api::JobRequest;
+    use starling_api::{JobRequest, NodeRef};
 
     use super::*;
 
     #[test]
-    fn a_job_with_a_local_mount_must_be_pinned_to_this_node() {
+    fn a_job_with_a_local_mount_is_pinned_to_this_node_unless_it_belongs_elsewhere() {
         let mut job = JobRequest::new([""; 0]);
-        job.name = Some("web".into());
+        (job.project, job.name) = (Some("shop".into()), Some("db".into()));
         let mut one = DesiredJob::alone(job);
-        assert_eq!(elsewhere(&one, Some("attic")), None);
+        assert_eq!(pin_job(&mut one, Some("attic"), &[]), Ok(()));
+        assert_eq!(place(&one.job), None);
         one.local = Some(("a.yml:7".into(), "./data".into()));
-        let text = elsewhere(&one, Some("attic")).expect("it may run anywhere");
+        let homes = [VolumeView {
+            name: "shop/db:host:/srv/shop/data".into(),
+            node: NodeRef {
+                id: "a".into(),
+                name: "attic".into(),
+            },
+            node_state: None,
+        }];
+        let text = pin_job(&mut one, Some("cellar"), &homes).expect_err("its data is elsewhere");
         assert!(
-            text.starts_with("a.yml:7: ") && text.contains("--on attic"),
+            text.starts_with("a.yml:7: ") && text.contains("its data on attic"),
             "{text}"
         );
-        one.job.constraints = vec!["name=attic".into()];
-        assert_eq!(elsewhere(&one, Some("attic")), None);
-        assert!(elsewhere(&one, Some("cellar")).is_some());
-        let text = elsewhere(&one, None).expect("the daemon may be remote");
-        assert!(text.contains("without --api"), "{text}");
+        let text = pin_job(&mut one, None, &[]).expect_err("the daemon may be remote");
+        assert!(text.contains("omit --api"), "{text}");
+        for _ in 0..2 {
+            assert_eq!(pin_job(&mut one, Some("attic"), &homes), Ok(()));
+            assert_eq!(one.job.constraints, ["name=attic"]);
+        }
+        assert!(pin_job(&mut one, Some("cellar"), &[]).is_err());
     }
 }

@@ -72,7 +72,7 @@ pub async fn apply_commit(args: CommitArgs) -> Result<ExitCode, CliError> {
         }
         if let Some((line, directory)) = &one.local {
             return refuse(format!(
-                "{line}: `{directory}` is a directory of the checkout, which no node keeps; use `configs` for its files, or a named volume"
+                "{line}: `{directory}` is a path of the checkout, which no node keeps; mount at most 1 MiB of files with `ro`, or use `configs` or a named volume"
             ));
         }
     }

@@ -361,6 +361,7 @@ fn request(page: &mut Page, spec: &JobRequest) {
         Some(PartitionPolicy::Stop) => {
             "stop: at most once, on the side with a majority of the owners"
         }
+        Some(PartitionPolicy::Wait) => "wait: the task is not rescheduled while it may still run",
         Some(PartitionPolicy::Keep) | None => "",
     };
     let reconcile = match spec.reconcile {

@@ -43,7 +43,7 @@ async fn show(args: PlanArgs) -> Result<ExitCode, CliError> {
     file.prepare_files().await?;
     let client = client?;
     images::last_built(&client, &mut file.wanted.jobs).await?;
-    bind_mounts::check(&client, &file.wanted.jobs).await?;
+    bind_mounts::pin(&client, &mut file.wanted.jobs).await?;
     file.fit_to_cluster(deployer(&client)).await?;
     let mut plan = Plan::make(deployer(&client), &file, args.file.prune).await?;
     for (one, step) in file.wanted.jobs.iter().zip(&mut plan.steps) {

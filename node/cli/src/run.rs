@@ -86,7 +86,8 @@ pub struct RunArgs {
     #[arg(long, value_name = "TIME", allow_negative_numbers = true, value_parser = values::timeout)]
     timeout: Option<Quantity>,
     /// Behaviour during a network partition: keep runs a task at least once; stop runs it at most once, on the side
-    /// with a majority of the job's owners [default: keep]
+    /// with a majority of the job's owners; wait lets a single task finish on its node [default: wait with --schedule,
+    /// otherwise keep]
     #[arg(long, value_enum, value_name = "POLICY")]
     partition: Option<PartitionPolicy>,
     /// Which instance of a duplicated task to keep when a partition heals [default: longest-running]

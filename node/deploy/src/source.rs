@@ -11,16 +11,18 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use starling_api::text::plain;
 use starling_api::{
-    ClientError, DeployEvent, DeployEventKind, NodeState, NodeView, Permission, SourceFile,
+    ClientError, DeployEvent, DeployEventKind, NodeState, NodeView, PartitionPolicy, Permission,
+    SourceFile,
 };
 use starling_content::Packed;
 use starling_jobfile::compose::{self, Asked};
 use starling_jobfile::desired_jobs::{DesiredJob, DesiredJobs};
 use starling_jobfile::redact::without_secrets;
 use starling_jobfile::{Budget, job_file, kube};
-use starling_request::fill_in_time_zone;
+use starling_request::{fill_in_time_zone, lacks_partition_policy, supports_waiting};
 use starling_sorted::SortedSet;
 
+use crate::watch::is_service;
 use crate::{DeployError, Deployer, run_once};
 pub use draft::{Draft, Needs};
 
@@ -328,6 +330,7 @@ impl Source {
             }
         }
         run_once::expand(deployer, &mut self.wanted).await?;
+        choose_partition_policies(deployer, &mut self.wanted.jobs).await?;
         if restrictions.is_some() && purpose != Purpose::Predict {
             deployer.check_permissions(self).await?;
         }
@@ -416,6 +419,24 @@ fn parse_job_file(
         ..DesiredJobs::default()
     };
     Ok((wanted, emptied.transpose()?))
+}
+
+/// Keeps schedules and a project's one-time jobs from running twice, unless they set a policy.
+async fn choose_partition_policies(
+    deployer: Deployer<'_>,
+    wanted: &mut [DesiredJob],
+) -> Result<(), DeployError> {
+    let jobs = wanted.iter_mut().map(|one| &mut one.job);
+    let jobs = Vec::from_iter(jobs.filter(|job| {
+        let has_project = job.project.as_ref().is_some_and(|it| !it.is_empty());
+        (has_project || job.schedule.is_some()) && !is_service(job) && lacks_partition_policy(job)
+    }));
+    if !jobs.is_empty() && supports_waiting(&deployer.client.nodes().await?.items) {
+        for job in jobs {
+            job.partition = Some(PartitionPolicy::Wait);
+        }
+    }
+    Ok(())
 }
 
 /// Whether containers on every node can resolve the names of containers on other nodes.

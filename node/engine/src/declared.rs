@@ -68,7 +68,7 @@ impl Declarations {
         down.is_some_and(|down| self.revisions(name).all(|it| it.1.stamp < down))
     }
 
-    fn project(&self, name: &str) -> Option<&Project> {
+    pub(crate) fn project(&self, name: &str) -> Option<&Project> {
         match self.table.get(&Key::Project(name.to_owned()))? {
             Entry::Project(project) => Some(project),
             _ => None,

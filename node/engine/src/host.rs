@@ -199,7 +199,7 @@ impl Host {
                 stale,
             } => {
                 self.on_leased(from, round, &tasks, ctx);
-                self.on_lease_refused(from, &stale, ctx);
+                self.on_lease_refused(from, round, &stale, ctx);
             }
             JobMessage::Wait {
                 need,
@@ -419,6 +419,7 @@ impl Host {
             self.scheduler.add_tombstone(held.owner(), task, held.epoch);
             self.reporting.cancel(held.owner(), task);
             self.forget_launch(task);
+            self.release_lasting_lease(task, held.epoch, ctx);
             if self.jobs.release(task.job) {
                 self.reporting.clear_orphaned(task.job);
                 ctx.fx.saves.push(saved::forget_spec(task.job).lazy());

@@ -8,6 +8,9 @@
 use starling_sorted::SortedSet;
 use starling_wire::Epoch;
 
+/// The round of an answer that no host has asked for: an owner wants a lease back that does not expire.
+pub const RECALL: u64 = 0;
+
 /// An owner's grant for a task. `H` identifies hosts, and times are by the owner's clock.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Grant<H, T> {

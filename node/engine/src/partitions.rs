@@ -160,7 +160,7 @@ impl PartitionLog {
         }
     }
 
-    /// Records a duplicate that has been stopped.
+    /// Records a duplicate that has been stopped or has finished. A result can arrive several times.
     pub(crate) fn duplicate(&mut self, duplicate: Duplicate) {
         let nodes = [duplicate.kept, duplicate.stopped];
         let record = self
@@ -168,7 +168,12 @@ impl PartitionLog {
             .iter_mut()
             .rev()
             .find(|record| nodes.iter().any(|node| record.away.contains_key(node)));
-        if let Some(record) = record {
+        let is_same = |known: &Duplicate| {
+            known.task == duplicate.task
+                && nodes.contains(&known.kept)
+                && nodes.contains(&known.stopped)
+        };
+        if let Some(record) = record.filter(|record| !record.duplicates.iter().any(is_same)) {
             self.changed = true;
             record.duplicated += 1;
             record.duplicate += duplicate.until.since(duplicate.since);

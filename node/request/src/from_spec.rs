@@ -49,7 +49,15 @@ pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
         attempts,
         grace: has_own_grace.then(|| millis(spec.grace_ms.into())),
         timeout: spec.timeout_ms.map(millis),
-        partition: (spec.partition == Partition::Stop).then_some(PartitionPolicy::Stop),
+        partition: match spec.partition {
+            // A schedule would otherwise get `wait` when it is submitted again.
+            Partition::Keep if spec.schedule.is_some() && spec.obstacle_to_waiting().is_none() => {
+                Some(PartitionPolicy::Keep)
+            }
+            Partition::Keep => None,
+            Partition::Stop => Some(PartitionPolicy::Stop),
+            Partition::Wait => Some(PartitionPolicy::Wait),
+        },
         reconcile: match spec.reconcile {
             Reconcile::Replacement => Some(ReconcilePolicy::Replacement),
             Reconcile::Original => Some(ReconcilePolicy::Original),

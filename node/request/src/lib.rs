@@ -15,6 +15,7 @@ mod health;
 mod items;
 pub mod middlewares;
 mod parse;
+mod partition;
 mod pipeline;
 mod project;
 mod publish;
@@ -37,6 +38,7 @@ use starling_spec::{Group, JobSpec, Metric, Sharing, Sizing, SpecError, Vm};
 
 pub use batch::launch_from_request;
 pub use from_spec::request_from_spec;
+pub use partition::{lacks_partition_policy, supports_waiting};
 pub use project::{amount, check_project_name, project_settings};
 pub use schedule::fill_in_time_zone;
 pub use scheduling::{host_paths, scheduling_request, snapshot_needs};
@@ -131,6 +133,7 @@ fn convert(mut job: JobRequest) -> Result<JobSpec, ApiError> {
         partition: match job.partition {
             None | Some(PartitionPolicy::Keep) => Partition::Keep,
             Some(PartitionPolicy::Stop) => Partition::Stop,
+            Some(PartitionPolicy::Wait) => Partition::Wait,
         },
         reconcile: match job.reconcile {
             Some(ReconcilePolicy::Replacement) => Reconcile::Replacement,

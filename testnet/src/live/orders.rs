@@ -43,6 +43,7 @@ pub fn job(case: &Case, index: usize, share: f64) -> Option<JobRequest> {
         partition: Some(match treatment.partition {
             Partition::Keep => PartitionPolicy::Keep,
             Partition::Stop => PartitionPolicy::Stop,
+            Partition::Wait => PartitionPolicy::Wait,
         }),
         reconcile: Some(match treatment.reconcile {
             Reconcile::Original => ReconcilePolicy::Original,

@@ -79,7 +79,7 @@ async fn down_stops_dependents_first_and_spares_other_projects() {
     fs::write(shop.join("none.toml"), "job = []").unwrap();
     let plan = cli_in(&world, &shop, &["plan", "--prune", "-f", "none.toml"]).await;
     assert!(plan.code == 2 && plan.out.contains("3 removed"), "{plan:?}");
-    let bind = "services: {a: {image: x, volumes: ['./a:/a']}}";
+    let bind = "services: {a: {image: x, volumes: [undeclared:/a]}}";
     fs::write(shop.join("bind.yaml"), bind).unwrap();
     for args in [
         &["plan", "-f", "bind.yaml"][..],

@@ -178,6 +178,7 @@ fn partition(parts: &[Part<'_>], accounts: &[PartitionReport]) -> PartitionView 
         }
         sides.push(side(&together, parts));
     }
+    list_duplicates_once(&mut sides);
     let began = parts.iter().map(|(_, entry)| entry.began_at_ms).min();
     let began = began.unwrap_or_default();
     let ends: Option<Vec<u64>> = parts.iter().map(|(_, entry)| entry.ended_at_ms).collect();
@@ -186,6 +187,27 @@ fn partition(parts: &[Part<'_>], accounts: &[PartitionReport]) -> PartitionView 
         ended_at_ms: ends.and_then(|ends| ends.into_iter().max()),
         sides,
         silent: silent(parts, &away, accounts, began),
+    }
+}
+
+/// Each owner of a job records an instance that has finished on the other side.
+fn list_duplicates_once(sides: &mut [SideView]) {
+    let mut seen = SortedSet::new();
+    for side in sides {
+        for duplicate in std::mem::take(&mut side.duplicates) {
+            let (kept, stopped) = (&duplicate.kept.id, &duplicate.stopped.id);
+            if seen.insert(format!(
+                "{} {} {}",
+                duplicate.task,
+                kept.min(stopped),
+                kept.max(stopped)
+            )) {
+                side.duplicates.push(duplicate);
+            } else {
+                side.duplicated = side.duplicated.saturating_sub(1);
+                side.duplicate_ms = side.duplicate_ms.saturating_sub(duplicate.both_ms);
+            }
+        }
     }
 }
 

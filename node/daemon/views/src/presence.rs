@@ -104,6 +104,11 @@ pub(crate) fn waits_for(engine: &Engine, job: &Job, index: u32, task: &Task) -> 
                 "{name}, which has its volume {volume} and has been unreachable for {downtime}{note}"
             ));
         }
+        None if job.spec.waits_for_host(job.owners.len()) => {
+            format!(
+                "the task may still run there; if that node is lost, run `starling nodes rm {name}`"
+            )
+        }
         None if limit > downtime => format!("the task will be rescheduled after {}", span(limit)),
         None => "the task will be rescheduled shortly".to_owned(),
     };

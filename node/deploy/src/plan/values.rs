@@ -1,7 +1,7 @@
 //! The old and new values of a changed job.
 
 use serde_json::Value;
-use starling_api::{Difference, JobRequest, UpdateRequest};
+use starling_api::{Difference, JobRequest, PartitionPolicy, UpdateRequest};
 use starling_request::confidential::{HIDDEN, hide_values};
 use starling_request::{request_from_spec, spec_from_request};
 use starling_sorted::SortedSet;
@@ -10,6 +10,10 @@ use starling_sorted::SortedSet;
 pub(super) fn normalized(request: &JobRequest) -> Option<JobRequest> {
     let mut request = request_from_spec(&spec_from_request(request.clone()).ok()?);
     request.separate_addresses();
+    if request.schedule.is_none() {
+        // A job that runs, or has succeeded, must not start again only to get this policy.
+        request.partition.take_if(|it| *it == PartitionPolicy::Wait);
+    }
     Some(request)
 }
 

@@ -13,6 +13,9 @@ use crate::saved::{self, GrantRow};
 /// The host that a task is leased to.
 type Grant = lease::Grant<NodeId, Time>;
 
+/// The end of a grant that lasts until its host releases it.
+const NEVER: Time = Time(u64::MAX);
+
 /// A service across its versions, and a task's index.
 type Replica = (u64, u32);
 
@@ -75,6 +78,12 @@ impl Leases {
         true
     }
 
+    /// The placement that holds a task's lease until it releases it.
+    fn lasting_holder(&self, task: TaskId) -> Option<(NodeId, Epoch)> {
+        let grant = self.grants.get(&task).filter(|it| it.until == NEVER)?;
+        Some((grant.host, grant.epoch))
+    }
+
     /// Whether a task of this job has ever been leased.
     fn has_granted(&self, job: JobId) -> bool {
         self.grants
@@ -106,7 +115,7 @@ impl Leases {
         }
     }
 
-    /// Removes the expired grants of this and other deleted jobs. Returns the deletions of their rows.
+    /// Removes the grants of this and other deleted jobs that have expired, or never would. Returns the deletions of their rows.
     pub(super) fn forget_job(&mut self, job: JobId, now: Time) -> Vec<Save> {
         self.unsaved.remove(&job);
         self.deleted.insert(job);
@@ -116,9 +125,9 @@ impl Leases {
                 job,
                 index: u32::MAX,
             };
-            let expired = self
-                .grants
-                .extract_if(tasks.clone(), |_, grant| grant.until <= now);
+            let expired = self.grants.extract_if(tasks.clone(), |_, grant| {
+                grant.until <= now || grant.until == NEVER
+            });
             saves.extend(expired.map(|(task, _)| saved::forget_grant(task).lazy()));
             self.grants.range(tasks).next().is_some()
         });

@@ -89,7 +89,7 @@ impl Manager<'_> {
         let survivors = self.host.specs_of_surviving_tasks();
         // A task that only waited for its lease, or for a majority, has created nothing.
         let may_have_started = |spec: &JobSpec| {
-            (spec.partition == Partition::Keep && spec.volume_copies.is_empty())
+            (spec.partition != Partition::Stop && spec.volume_copies.is_empty())
                 || survivors.iter().any(|it| **it == *spec)
                 || spec
                     .kept_volumes()

@@ -7,10 +7,10 @@ use axum::response::IntoResponse;
 use serde::Deserialize;
 use starling_api::{
     Answer, ApiError, Change, Changed, ImageStatus, JobDetail, JobRequest, JobSummary, LogEntry,
-    LogOptions, ScalePool, Stopped, Submitted, Triggered, clipped,
+    LogOptions, PartitionPolicy, ScalePool, Stopped, Submitted, Triggered, clipped,
 };
 use starling_request::confidential::hide_values;
-use starling_request::spec_from_request;
+use starling_request::{lacks_partition_policy, spec_from_request, supports_waiting};
 use starling_types::JobId;
 use utoipa::IntoParams;
 
@@ -61,8 +61,14 @@ pub(crate) async fn submit(
     caller: Caller,
     headers: HeaderMap,
     Params(params): Params<SubmitParams>,
-    Body(request): Body<JobRequest>,
+    Body(mut request): Body<JobRequest>,
 ) -> Reply<(StatusCode, Json<Submitted>)> {
+    if request.schedule.is_some()
+        && lacks_partition_policy(&request)
+        && supports_waiting(&app.backend.nodes().await?.items)
+    {
+        request.partition = Some(PartitionPolicy::Wait);
+    }
     let mut spec = spec_from_request(request)?;
     spec.key = key(&headers)?;
     spec.attached = params.attached;

@@ -92,6 +92,7 @@ fn line_of(service: &Service<'_>, field: &str) -> usize {
         "dns_options" => &["dns_opt"],
         "memory_swap" => &["memswap_limit"],
         "address" => &["x-address"],
+        "partition" => &["x-partition"],
         "update" => &["x-update", "deploy"],
         "publish" => &["x-publish", "labels"],
         "routes" => &["x-routes", "labels"],

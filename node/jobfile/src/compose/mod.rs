@@ -39,6 +39,7 @@ mod templates;
 mod tests;
 mod text;
 mod update;
+mod uploads;
 pub(crate) mod yaml;
 
 use std::collections::BTreeMap;

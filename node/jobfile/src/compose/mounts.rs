@@ -2,7 +2,7 @@
 
 use std::path::{Component, PathBuf};
 
-use starling_api::JobRequest;
+use starling_api::{FileEntry, FileRequest, JobRequest};
 use starling_sorted::SortedMap;
 use starling_spec::CopyPolicy;
 use starling_spec::options::{ContainerOptions, REMOTE_KINDS, Storage};
@@ -12,7 +12,11 @@ use super::keys::{PROPAGATION, RELABEL};
 use super::load::{Definition, Section};
 use super::problems::Problems;
 use super::read::{boolean, bytes, external, items, options, scalar, unknown};
+use super::uploads::is_configuration;
 use super::yaml::{Fault, Node, Value};
+
+/// Maximum number of a service's mounts that are uploaded. The rest of a job's files are for `configs` and `secrets`.
+const MAX_UPLOADS: usize = starling_spec::content::MAX_FILES / 2;
 
 /// The top-level volumes by key: the name in the container runtime or the host path, and the copy policy.
 pub(super) type Volumes<'a> = SortedMap<&'a str, (String, VolumeOptions)>;
@@ -40,6 +44,8 @@ struct Mount {
     must_exist: bool,
     /// Whether all nodes have the same content at the host path.
     is_shared: bool,
+    /// Whether the source was relative, so that the job runs on the client's node or not at all.
+    is_local: bool,
     subpath: Option<String>,
     no_copy: bool,
     tmpfs_options: Vec<String>,
@@ -53,12 +59,34 @@ enum Kind {
     Tmpfs,
 }
 
-/// Adds a service's mounts to its job, which must have its constraints already. Returns the line and the text of the
-/// first source that is relative to the client's file system.
+/// The host paths that a service's `volumes` can write to. [`mount`] reports the errors.
+pub(super) fn written_paths(node: &Node, file_context: &FileContext<'_>) -> Vec<PathBuf> {
+    let mut ignored = Problems::new(&file_context.budget);
+    let entries = items(node, "`volumes`").unwrap_or_default();
+    let paths = entries.iter().filter_map(|node| {
+        let mount = read_mount(node, &mut ignored).ok()?;
+        let source = mount
+            .source
+            .filter(|_| mount.kind == Kind::Bind && !mount.read_only)?;
+        absolute_source(node.line, &source, file_context).ok()
+    });
+    paths.map(PathBuf::from).collect()
+}
+
+fn read_mount(node: &Node, problems: &mut Problems) -> Result<Mount, Fault> {
+    match node.value {
+        Value::Map(_) => long_volume(node, problems),
+        _ => short_volume(node, problems),
+    }
+}
+
+/// Adds a service's mounts to its job, which must have its constraints already. `written` has the [`written_paths`] of
+/// all services. Returns the line and the text of the first source that stays on the client's file system.
 pub(super) fn mount(
     job: &mut JobRequest,
     node: &Node,
     volumes: &Volumes<'_>,
+    written: &[PathBuf],
     file_context: &FileContext<'_>,
     problems: &mut Problems,
 ) -> Option<(usize, String)> {
@@ -68,18 +96,29 @@ pub(super) fn mount(
             break;
         }
         let before = job.volumes.len();
-        let mount = match node.value {
-            Value::Map(_) => long_volume(node, problems),
-            _ => short_volume(node, problems),
-        };
-        let added = mount.and_then(|mut mount| {
+        let added = read_mount(node, problems).and_then(|mut mount| {
             if let Some(source) = &mut mount.source
                 && mount.kind == Kind::Bind
                 && !source.starts_with('/')
             {
                 let path = absolute_source(node.line, source, file_context)?;
-                let written = std::mem::replace(source, path);
-                local.get_or_insert((node.line, written));
+                let directory = absolute_source(node.line, ".", file_context)?;
+                if mount.read_only
+                    && !mount.is_shared
+                    && mount.subpath.is_none()
+                    && job.files.len() < MAX_UPLOADS
+                    && is_configuration(path.as_ref(), directory.as_ref(), written)
+                {
+                    job.files.push(FileRequest::Long(FileEntry {
+                        path: Some(path),
+                        dest: Some(mount.target.trim_end_matches('/').to_owned()),
+                        ..FileEntry::default()
+                    }));
+                    return Ok(());
+                }
+                let relative = std::mem::replace(source, path);
+                local.get_or_insert((node.line, relative));
+                mount.is_local = true;
             }
             let own = mount
                 .source
@@ -139,7 +178,7 @@ fn add(job: &mut JobRequest, mut mount: Mount, volumes: &Volumes<'_>) -> Result<
         (_, None) => return Err("the volume has no `source`".to_owned()),
         (Kind::Bind, Some(source)) => {
             // Without pinning, a node that lacks the directory may be the wrong node.
-            let create = !mount.must_exist && super::place(job).is_some();
+            let create = !mount.must_exist && (mount.is_local || super::place(job).is_some());
             options.extend(create.then(|| "create".to_owned()));
             options.extend(mount.is_shared.then(|| "shared".to_owned()));
             (source, &None)

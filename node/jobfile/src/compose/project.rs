@@ -184,6 +184,8 @@ fn services<'a>(
                 .filter(|it| it.0.starts_with("traefik.")),
         );
     }
+    let mounted = all.iter().filter_map(|service| service.node.get("volumes"));
+    let written = Vec::from_iter(mounted.flat_map(|node| mounts::written_paths(node, context)));
     let mut routers = Routers::new(all.iter().map(|service| &service.labels), &context.budget);
     routers.add_shared(asked.cluster.iter().flat_map(|it| &it.middlewares));
     for service in &mut all {
@@ -193,7 +195,7 @@ fn services<'a>(
             .get_or_insert_with(|| build::image_name(project, &service.key.text));
         job.add_constraints(asked.on.map(|on| format!("name={on}")));
         if let Some(node) = service.node.get("volumes") {
-            service.local = mounts::mount(job, node, &volumes, context, problems);
+            service.local = mounts::mount(job, node, &volumes, &written, context, problems);
         }
         for (kind, definitions) in [
             (Kind::Config, &model.configs),

@@ -302,6 +302,11 @@ fn field(
                 job.add_address(text);
             }
         }
+        "x-partition" => {
+            let policy = serde_json::from_value(json(node));
+            job.partition =
+                policy.map_err(|error| Fault::new(node.line, format!("`x-partition`: {error}")))?;
+        }
         "x-update" => super::update::stages(job, node)?,
         "x-publish" => {
             for text in texts(node)? {

@@ -548,6 +548,12 @@ fn inactive_profiles_are_skipped_with_a_warning() {
 }
 
 #[test]
+fn a_service_can_choose_its_partition_policy() {
+    let (job, _) = service_with("x-partition: keep");
+    assert_eq!(job.partition, Some(starling_api::PartitionPolicy::Keep));
+}
+
+#[test]
 fn services_are_published_by_extension_or_traefik_labels() {
     let (job, warnings) = service_with("x-publish: app.example.com=80");
     assert_eq!(job.publish, ["app.example.com=80"]);

@@ -1,6 +1,8 @@
 //! The kinds that become jobs.
 
-use starling_api::{OverlapPolicy, RestartPolicy, RunsOn, UpdateOrder, UpdateRequest};
+use starling_api::{
+    OverlapPolicy, PartitionPolicy, RestartPolicy, RunsOn, UpdateOrder, UpdateRequest,
+};
 use starling_sorted::Order as _;
 use starling_spec::sharing::SetMember;
 use starling_spec::{After, Condition};
@@ -238,6 +240,8 @@ fn job<'a>(spec: Field<'a>, template: impl Fn() -> Template<'a>) -> Vec<Pod<'a>>
         let own_deadline = template.spec.get("activeDeadlineSeconds").number::<u32>();
         let mut pod = template.read();
         pod.job.count = if is_off { 0 } else { count };
+        let partition = pod.template.object.annotations().get("starling/partition");
+        pod.job.partition = partition.one_of(&["keep"]).map(|_| PartitionPolicy::Keep);
         pod.job.timeout = own_deadline
             .into_iter()
             .chain(deadline.number())

@@ -21,6 +21,7 @@ mod maintenance;
 mod membership;
 mod model;
 mod networks;
+mod one_time_jobs;
 mod outdated;
 mod owner_recovery;
 mod owners;

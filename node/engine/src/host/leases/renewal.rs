@@ -1,6 +1,8 @@
 //! Lease renewal. A task with the partition policy "stop" runs only while a majority of its job's owners has leased it
 //! to this node (Gray & Cheriton 1989). The host counts a lease from the time of its request, so it expires shortly
 //! before the owners may grant it to another host. The executor then kills the task, even if the daemon is down.
+//!
+//! With the policy "wait" the first lease lasts until the host releases it, so nothing is renewed or killed.
 
 use starling_sorted::SortedMap;
 use starling_wire::job::Partition;
@@ -12,6 +14,7 @@ use crate::effect::Effect;
 use crate::host::Host;
 use crate::host::placements::Stage;
 use crate::invariant::{invariant, violated};
+use crate::lease::RECALL;
 use crate::saved;
 
 /// Number of renewals per lease period.
@@ -24,6 +27,14 @@ const MAX_WAIT: u32 = 10;
 impl Host {
     /// Whether a job's tasks need a lease to run.
     pub(in crate::host) fn is_leased(&self, job: JobId) -> bool {
+        self.jobs.get(&job).is_some_and(|entry| {
+            let spec = entry.spec.as_ref();
+            spec.is_some_and(|spec| spec.needs_lease(entry.owners.len()))
+        })
+    }
+
+    /// Whether the leases of a job's tasks expire unless they are renewed.
+    pub(in crate::host) fn has_expiring_leases(&self, job: JobId) -> bool {
         let spec = self.jobs.spec(&job);
         spec.is_some_and(|spec| spec.partition == Partition::Stop)
     }
@@ -114,10 +125,12 @@ impl Host {
         }
     }
 
-    /// A newer placement holds the lease, so placements that still wait for it are stopped.
+    /// A newer placement holds or wants the lease, so placements that still wait for it are stopped. The lease of a
+    /// placement that is no longer here is released, because the first release may have been lost.
     pub(in crate::host) fn on_lease_refused(
         &mut self,
         from: NodeId,
+        round: u64,
         stale: &[(TaskId, Epoch)],
         ctx: &mut Ctx<'_>,
     ) {
@@ -131,6 +144,18 @@ impl Host {
                 self.stop(*task, Outcome::Evicted, ctx);
             }
         }
+        let gone = stale
+            .iter()
+            .take(MAX_TASKS)
+            .copied()
+            .filter(|(task, epoch)| {
+                let held = self.held.get(task);
+                held.is_none_or(|held| held.epoch != *epoch)
+            });
+        let gone = Vec::from_iter(gone);
+        if round == RECALL && !gone.is_empty() {
+            ctx.send(from, JobMessage::Released(gone));
+        }
     }
 
     /// Starts a placement whose lease has been granted.
@@ -142,6 +167,7 @@ impl Host {
             return violated!("leased task {task} has no spec or no allocation");
         };
         invariant!(until > ctx.now, "{task} starts with an expired lease");
+        let expires = spec.partition == Partition::Stop;
         held.advance(Stage::Starting);
         held.since = ctx.now;
         let row = held.row(Some(entry));
@@ -150,8 +176,11 @@ impl Host {
             epoch: held.epoch,
             spec,
             note: codec::encode(&row),
-            lease: Some(until),
+            lease: expires.then_some(until),
         };
+        if !expires {
+            self.leases.held.remove(&task);
+        }
         self.start(start, ctx);
     }
 
@@ -160,6 +189,21 @@ impl Host {
         if let (Some(held), Some(entry)) = (self.held.get(&task), self.jobs.get(&task.job)) {
             let row = held.row(Some(entry));
             ctx.fx.saves.push(saved::save_allocation(task, &row).lazy());
+        }
+    }
+
+    /// Releases a lease that does not expire. That must wait until the owners have stored the result: otherwise a
+    /// placement that was made during a partition could start although the task has succeeded.
+    pub(in crate::host) fn release_lasting_lease(
+        &self,
+        task: TaskId,
+        epoch: Epoch,
+        ctx: &mut Ctx<'_>,
+    ) {
+        if self.is_leased(task.job) && !self.has_expiring_leases(task.job) {
+            for owner in self.jobs.get(&task.job).iter().flat_map(|it| &it.owners) {
+                ctx.send(*owner, JobMessage::Released(vec![(task, epoch)]));
+            }
         }
     }
 

@@ -230,7 +230,9 @@ impl Host {
         let mut found: SortedMap<JobId, (f64, &'static str, TaskId)> = SortedMap::new();
         for (task, other) in &self.held {
             let idle = other.demand().max_slowdown > 0 || *other.stage() != Stage::Running;
-            if idle || other.since + WARMUP_PERIOD > ctx.now {
+            let spec = self.jobs.spec(&task.job);
+            let must_finish = spec.is_some_and(|spec| !spec.may_be_interrupted());
+            if idle || must_finish || other.since + WARMUP_PERIOD > ctx.now {
                 continue;
             }
             let theirs = learned.profile(other.demand().class).excess();

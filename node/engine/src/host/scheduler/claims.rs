@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use starling_placement::{Admission, Capacity, NodeFacts, Priority, Rejection};
-use starling_wire::job::Partition;
 use starling_wire::jobs::{JobMessage, MAX_TASKS, Refusal};
 use starling_wire::replicas::MAX_OWNERS;
 use starling_wire::sharing::HoldMode;
@@ -317,7 +316,8 @@ impl Host {
         };
         ctx.fx.saves.push(saved::save_allocation(task, &row).lazy());
         let note = codec::encode(&row);
-        let stage = first_stage(spec);
+        let is_leased = self.is_leased(task.job);
+        let stage = first_stage(spec, is_leased);
         self.hold(
             task,
             Allocation::new(row, spec.max_slowdown, stage, ctx.now),
@@ -333,7 +333,7 @@ impl Host {
         if spec.batch.offers {
             return;
         }
-        if spec.partition == Partition::Stop {
+        if is_leased {
             return self.leases.seek(task, ctx.now);
         }
         let start = Effect::Start {
@@ -348,8 +348,8 @@ impl Host {
 }
 
 /// The stage of an accepted task. It may have to wait for its lease or its launch.
-fn first_stage(spec: &JobSpec) -> Stage {
-    match spec.partition == Partition::Stop || spec.batch.offers {
+const fn first_stage(spec: &JobSpec, is_leased: bool) -> Stage {
+    match is_leased || spec.batch.offers {
         true => Stage::Leasing,
         false => Stage::Starting,
     }

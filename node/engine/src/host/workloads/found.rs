@@ -56,7 +56,7 @@ impl Host {
     /// Resumes the lease and the timeout of an allocation that is already running.
     pub(super) fn resume(&mut self, task: TaskId, now: Time) {
         let runs = self.held.get(&task).is_some_and(|held| !held.is_finished());
-        if runs && self.is_leased(task.job) {
+        if runs && self.has_expiring_leases(task.job) {
             self.leases.seek(task, now);
         }
         self.schedule_timeout(task);

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use starling_sorted::SortedMap;
-use starling_wire::job::Partition;
 use starling_wire::{Epoch, JobId, JobSpec, Outcome, TaskId, Time, codec};
 
 use crate::config::COLD_START_DELAY;
@@ -145,6 +144,7 @@ impl Host {
                 Arc::make_mut(&mut spec).need = held.demand().resources;
             }
             let items = self.assign_again(&spec, ctx);
+            let leases = self.is_leased(task.job);
             let lost = self
                 .held
                 .get_mut(&task)
@@ -154,7 +154,6 @@ impl Host {
             };
             held.reassign(items);
             tracing::info!(%task, "no owner is reachable, restarting task locally");
-            let leases = spec.partition == Partition::Stop;
             let stage = if leases {
                 Stage::Leasing
             } else {

@@ -2,6 +2,8 @@
 //! "stop". An owner leases a task to one node at a time and to the newest placement only; of two
 //! majorities of the same owners one node is in both, so a task runs on one node at a time. The
 //! owners of such a job therefore never change, and all versions of a service have the same ones.
+//!
+//! With the policy "wait" a grant does not expire. It ends when its host releases it, leaves or is removed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +15,18 @@ use starling_wire::ids::rendezvous;
 use starling_wire::job::Partition;
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
 use starling_wire::replicas::MAX_OWNERS;
-use starling_wire::{Epoch, JobId, JobSpec, NodeId, Outcome, TaskId};
+use starling_wire::{Epoch, JobId, JobSpec, NodeId, Outcome, TaskId, Time};
 
+use super::NEVER;
 use crate::context::Ctx;
 use crate::effect::Effect;
 use crate::input::Target;
 use crate::invariant::violated;
 use crate::job::{Job, JobState, QueueKey, TaskState};
-use crate::lease::Answer;
+use crate::lease::{Answer, RECALL};
 use crate::owner::replication::owner_set::can_own;
 use crate::owner::workloads::cluster_date;
+use crate::owner::workloads::reports::is_dead;
 use crate::owner::{Owner, zones};
 use crate::proofs::facts::name_of;
 use crate::saved::{self, GrantRow};
@@ -34,16 +38,52 @@ const DRIFT: u32 = 50;
 /// Interval at which a blocked job checks whether a majority of its owners is reachable.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a grant blocks other hosts, by the owner's clock.
-fn span(lease: Duration) -> Duration {
-    lease + lease / DRIFT
+/// Until when a grant that is given now blocks other hosts, by the owner's clock.
+fn grant_end(spec: &JobSpec, ctx: &Ctx<'_>) -> Time {
+    match spec.partition {
+        Partition::Wait => NEVER,
+        _ => ctx.now + ctx.config.lease + ctx.config.lease / DRIFT,
+    }
 }
 
 /// Whether a job's tasks could get leases now, which needs a reachable majority of its owners.
 pub(in crate::owner) fn could_lease(job: &Job, ctx: &Ctx<'_>) -> bool {
-    let owners = job.owners.iter();
-    let there = owners.filter(|owner| **owner == ctx.me || ctx.is_alive(owner));
-    job.spec.partition == Partition::Keep || there.count() > job.owners.len() / 2
+    has_majority(&job.spec, &job.owners, ctx)
+}
+
+fn has_majority(spec: &JobSpec, owners: &[NodeId], ctx: &Ctx<'_>) -> bool {
+    let there = owners
+        .iter()
+        .filter(|owner| **owner == ctx.me || ctx.is_alive(owner));
+    !spec.needs_lease(owners.len()) || there.count() > owners.len() / 2
+}
+
+/// The owners of a schedule's next run. With the policy "wait", those that will not return are omitted, so that a cluster
+/// that has shrunk to a pair behaves like one.
+pub(in crate::owner) fn run_owners(schedule: &Job, ctx: &Ctx<'_>) -> Vec<NodeId> {
+    let mut owners = schedule.owners.clone();
+    if schedule.spec.partition == Partition::Wait {
+        owners.retain(|owner| *owner == ctx.me || !has_departed(owner, ctx));
+    }
+    owners
+}
+
+/// Whether a schedule with the policy "wait" lacks a majority. The other side of the partition may then start its runs.
+pub(in crate::owner) fn is_in_minority(schedule: &Job, ctx: &Ctx<'_>) -> bool {
+    schedule.spec.partition == Partition::Wait
+        && !has_majority(&schedule.spec, &run_owners(schedule, ctx), ctx)
+}
+
+/// Whether the acting owner must not add or replace owners, because two majorities might then have no node in common.
+pub(in crate::owner) fn has_fixed_owners(job: &Job, ctx: &Ctx<'_>) -> bool {
+    match job.spec.partition {
+        Partition::Keep => false,
+        Partition::Stop => true,
+        Partition::Wait if job.state.is_over() => false,
+        // A schedule has no grants itself.
+        Partition::Wait if job.spec.schedule.is_some() => is_in_minority(job, ctx),
+        Partition::Wait => job.spec.waits_for_host(job.owners.len()),
+    }
 }
 
 /// Whether a host could start a job's tasks, and would not just reserve capacity for them.
@@ -54,6 +94,10 @@ pub(in crate::owner) fn could_start(job: &Job, ctx: &Ctx<'_>) -> bool {
 /// Whether a user has declared that a node will not return.
 fn is_removed(node: &NodeId, ctx: &Ctx<'_>) -> bool {
     ctx.gossip.is_removed(node) || ctx.gossip.roster().is_expelled(node)
+}
+
+fn has_departed(node: &NodeId, ctx: &Ctx<'_>) -> bool {
+    is_removed(node, ctx) || ctx.gossip.has_left(node)
 }
 
 /// Whether at least half of the grantors were removed, so that the others can never grant a lease.
@@ -135,7 +179,6 @@ impl Owner {
 
     /// Restores stored grants. The times of their last renewals are unknown, so each counts from now.
     pub(crate) fn restore_grants(&mut self, rows: SortedMap<TaskId, GrantRow>, ctx: &mut Ctx<'_>) {
-        let until = ctx.now + span(ctx.config.lease);
         for (task, row) in rows {
             let Some(job) = self.jobs.get(&task.job) else {
                 ctx.fx.saves.push(saved::forget_grant(task).lazy());
@@ -156,7 +199,7 @@ impl Owner {
             if self.jobs.get(holder).map(rank) < Some(rank(job)) {
                 *holder = job.id;
             }
-            self.leases.restore(task, &row, until);
+            self.leases.restore(task, &row, grant_end(&job.spec, ctx));
         }
     }
 
@@ -186,16 +229,23 @@ impl Owner {
                 }
                 None => continue,
             }
-            let replica = self
-                .jobs
-                .get(&task.job)
-                .map(|job| (service_of(job), task.index));
-            if !replica.is_some_and(|it| self.leases.assign(it, task, ctx.now, &mut ctx.fx.saves)) {
+            let Some(job) = self.jobs.get(&task.job) else {
+                continue;
+            };
+            let replica = (service_of(job), task.index);
+            let until = grant_end(&job.spec, ctx);
+            if !self
+                .leases
+                .assign(replica, task, ctx.now, &mut ctx.fx.saves)
+            {
                 continue;
             }
-            let until = ctx.now + span(ctx.config.lease);
+            let holder = self.leases.lasting_holder(task);
+            if let Some((host, held)) = holder.filter(|(host, _)| has_departed(host, ctx)) {
+                self.leases.release(host, &[(task, held)], ctx.now);
+            }
             match self.leases.request(task, (from, epoch), ctx.now, until) {
-                Answer::Held => {}
+                Answer::Held => self.recall(task, ctx),
                 Answer::Stale => stale.push((task, epoch)),
                 Answer::Renewed => {
                     self.end_lease_wait(task, epoch, ctx);
@@ -226,6 +276,24 @@ impl Owner {
         } else {
             ctx.send(from, answer);
         }
+    }
+
+    /// Asks for a lease back that does not expire. Its host keeps it if the task has started there.
+    fn recall(&self, task: TaskId, ctx: &mut Ctx<'_>) {
+        if let Some((host, epoch)) = self.leases.lasting_holder(task) {
+            let recall = JobMessage::Leased {
+                round: RECALL,
+                tasks: Vec::new(),
+                stale: vec![(task, epoch)],
+            };
+            ctx.send(host, recall);
+        }
+    }
+
+    /// The unreachable node on which the only task of a job may be running, according to this owner's grant.
+    pub(in crate::owner) fn unreachable_holder(&self, job: &Job, ctx: &Ctx<'_>) -> Option<NodeId> {
+        let (host, _) = self.leases.lasting_holder(job.task_id(0))?;
+        (is_dead(host, ctx) && !has_departed(&host, ctx)).then_some(host)
     }
 
     /// An owner leases only one of the runs for a scheduled time. Returns whether another one has that right, and stops
@@ -278,17 +346,27 @@ impl Owner {
         }
     }
 
-    /// Postpones a job that lacks a majority of its owners or a valid signature, and records the reason.
+    /// Postpones a job that lacks a majority of its owners, a valid signature or its lease, and records the reason.
     pub(in crate::owner) fn block_on_owners(&mut self, key: QueueKey, ctx: &mut Ctx<'_>) {
+        let job = self.jobs.get(&key.job);
+        let holder = job.and_then(|job| self.unreachable_holder(job, ctx));
         let Some(job) = self.jobs.get_mut(&key.job) else {
             return violated!("cannot postpone {}: unknown job", key.job);
         };
-        let text = match ctx.proofs.is_authorized(job.id, ctx.gossip) {
-            true => format!(
+        let text = match (holder, ctx.proofs.is_authorized(job.id, ctx.gossip)) {
+            (Some(host), _) => {
+                let fixed = ctx.gossip.member(&host).and_then(|it| it.fixed);
+                let name = fixed.map_or_else(|| host.short(), |it| it.name.clone());
+                format!(
+                    "its node {name}, which is unreachable and may still run it; if that node is lost, run \
+                     `starling nodes rm {name}`"
+                )
+            }
+            (None, true) => format!(
                 "a majority of its {} owners to be reachable, because it may run at most once",
                 job.owners.len()
             ),
-            false => {
+            (None, false) => {
                 "an admin among its owners to sign it, because its signer was expelled or demoted; \
                       if none is left, stop the job and submit it again"
                     .to_owned()
@@ -315,7 +393,7 @@ impl Owner {
         let Some(job) = self.jobs.get(&task.job) else {
             return self.replication.has_tombstone(task.job).then_some(false);
         };
-        let leases = job.spec.partition == Partition::Stop && job.owners.contains(&me);
+        let leases = job.spec.partition != Partition::Keep && job.owners.contains(&me);
         let task = job.task(task.index).filter(|_| leases)?;
         Some(!task.state.is_over())
     }

@@ -1,10 +1,13 @@
 //! Duplicate instances of a task, as after a partition: choosing the one to keep, and stopping the other.
 
+use std::time::Duration;
+
 use starling_gossip::MemberState;
 use starling_sorted::map::Entry;
 use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::job::{Partition, Reconcile};
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
+use starling_wire::replicas::TaskEnd;
 use starling_wire::{Epoch, NodeId, TaskId, Time};
 
 use crate::context::Ctx;
@@ -14,6 +17,7 @@ use crate::job::{Job, Task, TaskState};
 use crate::owner::Owner;
 use crate::owner::events::emit;
 use crate::partitions::Duplicate;
+use crate::replicas::is_service;
 use crate::saved;
 
 /// Since when a duplicate has run beside the instance that is kept, and the node of that instance.
@@ -93,8 +97,36 @@ pub(in crate::owner) fn policy(job: &Job) -> Reconcile {
     match job.spec.partition {
         Partition::Stop => Reconcile::Replacement,
         Partition::Keep if job.spec.sharing.gang => Reconcile::Replacement,
-        Partition::Keep => job.spec.reconcile,
+        Partition::Keep | Partition::Wait => job.spec.reconcile,
     }
+}
+
+/// The duplicate that an instance with the result `end` has been, if this owner knows of another one that has run.
+/// `is_kept` is whether that result prevails.
+pub(in crate::owner) fn finished_duplicate(
+    job: &Job,
+    index: u32,
+    end: &TaskEnd,
+    is_kept: bool,
+    now: Time,
+) -> Option<Duplicate> {
+    let task = job.task(index).filter(|_| !is_service(&job.spec))?;
+    let (own, other) = (task.node?, end.node?);
+    let (own_start, own_end) = match task.state {
+        TaskState::Running => (task.began()?, now),
+        _ => (task.ended? - task.ran?, task.ended?),
+    };
+    let other_start = end.ended - Duration::from_micros(end.ran_us?);
+    let (kept, stopped) = if is_kept { (other, own) } else { (own, other) };
+    let since = own_start.max(other_start);
+    (own != other).then(|| Duplicate {
+        task: job.task_id(index),
+        kept,
+        stopped,
+        policy: policy(job),
+        since,
+        until: own_end.min(end.ended).max(since),
+    })
 }
 
 /// Whether an instance that has run since `began` replaces the current one.

@@ -72,7 +72,9 @@ pub(in crate::owner) fn ends_task(
         // Leases serialize the placements, so the newer one ended last.
         Partition::Stop => newer || done,
         Partition::Keep if spec.sharing.gang => done && newer,
-        Partition::Keep => done && (newer || spec.reconcile != Reconcile::Replacement),
+        Partition::Keep | Partition::Wait => {
+            done && (newer || spec.reconcile != Reconcile::Replacement)
+        }
     }
 }
 
@@ -82,7 +84,7 @@ fn is_active(job: &Job, task: &Task) -> bool {
         TaskState::Running => task.is_confirmed(),
         // A placement that waits for its lease may be waiting for the very instance that has exited.
         TaskState::Starting => {
-            job.role.paused_until().is_none() && job.spec.partition == Partition::Keep
+            job.role.paused_until().is_none() && !job.spec.needs_lease(job.owners.len())
         }
         _ => false,
     }

@@ -81,7 +81,9 @@ impl Owner {
             let halting = job.task(id.index).is_none_or(|task| task.halting);
             if left || halting {
                 due.push(id);
-            } else if self.scheduler.is_bound_to(job, node, &self.jobs, ctx) {
+            } else if job.spec.waits_for_host(job.owners.len())
+                || self.scheduler.is_bound_to(job, node, &self.jobs, ctx)
+            {
                 bound = true;
             } else if until <= ctx.now {
                 due.push(id);

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use starling_gossip::MemberState;
-use starling_wire::job::Partition;
 use starling_wire::{JobId, NodeId};
 
 use super::owner_set::able_owners;
 use crate::context::Ctx;
 use crate::job::Job;
 use crate::owner::Owner;
+use crate::owner::leases::grants::has_fixed_owners;
 use crate::owner::timers::Timer;
 
 /// Interval at which a handover to an admin is retried.
@@ -146,7 +146,7 @@ impl Owner {
             return true;
         };
         let next = owners[at];
-        if job.spec.partition == Partition::Keep {
+        if !has_fixed_owners(job, ctx) {
             owners[..=at].rotate_right(1);
         }
         if !self.is_moving(job, ctx.now) && self.is_free_to_pass(id, next, ctx) {

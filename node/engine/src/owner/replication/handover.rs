@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use starling_wire::job::Partition;
 use starling_wire::replicas::{JobHead, JobReplica};
 use starling_wire::{JobId, NodeId};
 
 use super::owner_set::able_owners;
 use crate::context::Ctx;
 use crate::owner::Owner;
+use crate::owner::leases::grants::has_fixed_owners;
 use crate::owner::timers::Timer;
 
 /// Delay before retrying the handover of jobs that are still being replicated or placed.
@@ -63,7 +63,7 @@ impl Owner {
             return true;
         };
         let mut owners: Vec<NodeId> = job.owners.clone();
-        if job.spec.partition == Partition::Keep {
+        if !has_fixed_owners(job, ctx) {
             owners.retain(|owner| *owner != ctx.me);
             // If no other node is available, a replica here is better than none.
             let another = self.next_owner(job, &owners, able, ctx);

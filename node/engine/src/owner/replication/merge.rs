@@ -15,6 +15,7 @@ use crate::epoch::{self, FIRST_TERM};
 use crate::invariant::violated;
 use crate::job::{Job, JobState, Task, TaskState};
 use crate::owner::Owner;
+use crate::owner::liveness::duplicates::finished_duplicate;
 use crate::owner::timers::Timer;
 use crate::replicas::is_service;
 use crate::saved;
@@ -322,6 +323,17 @@ impl Owner {
                 && self.replication.uncommitted.remove(task_id)
             {
                 merged.announced.push((task.node, task_id, task.epoch));
+            }
+            if let Some(end) = news
+                .end
+                .as_ref()
+                .filter(|_| news.generation == task.generation())
+            {
+                let is_kept = !task.state.is_over() || is_better(end, end_state(end), task);
+                if let Some(duplicate) = finished_duplicate(job, news.index, end, is_kept, ctx.now)
+                {
+                    self.liveness.partitions_mut().duplicate(duplicate);
+                }
             }
             let joined = join(job, &news);
             let is_retried = |task: &Task| {

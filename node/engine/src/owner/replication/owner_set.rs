@@ -7,7 +7,6 @@ use std::cmp::Reverse;
 use starling_gossip::{Member, MemberState, is_metered, is_public};
 use starling_sorted::{Order as _, SortedSet};
 use starling_wire::ids::rendezvous;
-use starling_wire::job::Partition;
 use starling_wire::replicas::MAX_OWNERS;
 use starling_wire::{JobId, JobSpec, NodeId, NodeStatic};
 
@@ -16,6 +15,7 @@ use crate::config::{REPLACE_OWNER_DELAY, TAKEOVER_DELAY};
 use crate::context::Ctx;
 use crate::invariant::{invariant, violated};
 use crate::job::Job;
+use crate::owner::leases::grants::has_fixed_owners;
 use crate::owner::timers::Timer;
 use crate::owner::{Owner, zones};
 
@@ -159,9 +159,10 @@ impl Owner {
             return;
         }
         // The owners of a job with leases never change.
-        let jobs = self.jobs.values().filter(|job| {
-            job.actor == ctx.me && job.durable && job.spec.partition == Partition::Keep
-        });
+        let jobs = self
+            .jobs
+            .values()
+            .filter(|job| job.actor == ctx.me && job.durable && !has_fixed_owners(job, ctx));
         // A run that is tied to one node may have all owners of its schedule.
         let jobs = jobs.filter_map(|job| match job.spec.run_of {
             Some(run) if run.node.is_some() => Some((job, &self.jobs.get(&run.job)?.spec)),
@@ -238,7 +239,7 @@ impl Owner {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
-        if job.spec.partition == Partition::Stop || !can_join(job, &next, ctx) {
+        if has_fixed_owners(job, ctx) || !can_join(job, &next, ctx) {
             return;
         }
         let is_full = job.owners.len() >= ctx.config.owners.clamp(1, MAX_OWNERS);
@@ -300,7 +301,7 @@ impl Owner {
         able: &[NodeId],
         ctx: &Ctx<'_>,
     ) -> Option<NodeId> {
-        if job.spec.partition == Partition::Stop {
+        if has_fixed_owners(job, ctx) {
             return None;
         }
         // A former owner may act on its own record until it is up to date.
@@ -371,8 +372,7 @@ fn can_join(job: &Job, node: &NodeId, ctx: &Ctx<'_>) -> bool {
 
 /// Whether a node owns a job, or could become an owner.
 pub(in crate::owner) fn may_act(job: &Job, node: &NodeId, ctx: &Ctx<'_>) -> bool {
-    job.owners.contains(node)
-        || (job.spec.partition == Partition::Keep && can_own(&job.spec, node, ctx))
+    job.owners.contains(node) || (!has_fixed_owners(job, ctx) && can_own(&job.spec, node, ctx))
 }
 
 /// Whether a node may have a job's record.

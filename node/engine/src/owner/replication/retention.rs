@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use starling_sorted::SortedSet;
+use starling_wire::job::Partition;
 use starling_wire::jobs::JobMessage;
-use starling_wire::{JobId, NodeId, SpecError, Time};
+use starling_wire::{After, Condition, JobId, NodeId, SpecError, Time};
 
 use crate::context::Ctx;
 use crate::effect::{CommandError, Reply};
-use crate::job::Job;
+use crate::job::{Job, JobState};
 use crate::owner::Owner;
 use crate::owner::timers::Timer;
 
@@ -42,7 +43,9 @@ impl Owner {
     /// another acting owner are left to that owner. Returns whether a result was deleted.
     pub(in crate::owner) fn retire_oldest(&mut self, ctx: &mut Ctx<'_>) -> bool {
         let results = self.results(ctx.me);
-        let Some(job) = results.min_by_key(|job| (job.finished, job.id)) else {
+        let Some(job) =
+            results.min_by_key(|job| (self.is_lasting_success(job), job.finished, job.id))
+        else {
             return false;
         };
         let id = job.id;
@@ -102,6 +105,7 @@ impl Owner {
         if job.is_some_and(is_unannounced)
             || self.workloads.is_predecessor(id, &self.jobs)
             || self.is_recent_run(id)
+            || job.is_some_and(|job| self.is_lasting_success(job) && !self.has_later_namesake(job))
         {
             let again = ctx.now + ctx.config.retention;
             self.timers.set(again, Timer::Retention(id));
@@ -113,6 +117,35 @@ impl Owner {
         } else {
             self.retire(id, ctx);
         }
+    }
+
+    /// Whether a job is a project's one-time job that has succeeded. Its record keeps `apply` from running it again,
+    /// until the project is taken down.
+    fn is_lasting_success(&self, job: &Job) -> bool {
+        let spec = &job.spec;
+        let has_succeeded = job.state == JobState::Finished && job.counts.succeeded == spec.count;
+        if !has_succeeded || spec.project.is_empty() || spec.run_of.is_some() {
+            return false;
+        }
+        let table = self.declarations();
+        let down = table.project(&spec.project).map(|it| it.down.stamp.at);
+        if down.is_some_and(|down| down > job.submitted) {
+            return false;
+        }
+        let mut declared = table
+            .services(Some(&spec.project))
+            .filter_map(|service| table.definition(service.definition.value))
+            .filter(|it| it.schedule.is_none());
+        let awaits_it =
+            |after: &After| after.condition == Condition::Succeeded && after.name == spec.name;
+        spec.partition == Partition::Wait || declared.any(|it| it.after.iter().any(awaits_it))
+    }
+
+    fn has_later_namesake(&self, job: &Job) -> bool {
+        self.jobs.values().any(|other| {
+            (&other.spec.project, &other.spec.name) == (&job.spec.project, &job.spec.name)
+                && (other.submitted, other.id) > (job.submitted, job.id)
+        })
     }
 
     fn retire(&mut self, id: JobId, ctx: &mut Ctx<'_>) {

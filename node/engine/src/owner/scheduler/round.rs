@@ -336,7 +336,7 @@ impl Owner {
             "cannot start a round for {}: not the acting owner",
             key.job
         );
-        if !could_start(job, ctx) {
+        if !could_start(job, ctx) || self.unreachable_holder(job, ctx).is_some() {
             return self.block_on_owners(key, ctx);
         }
         let Some(entry) = self.scheduler.queue.get(&key) else {

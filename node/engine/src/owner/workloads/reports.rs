@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use starling_sorted::SortedSet;
 use starling_wire::jobs::{JobMessage, MAX_TASKS, Phase, Report, Slowed};
+use starling_wire::replicas::TaskEnd;
 use starling_wire::{Epoch, JobSpec, NodeId, Outcome, TaskId, Time};
 
 use crate::context::Ctx;
@@ -12,7 +13,7 @@ use crate::effect::EventKind;
 use crate::job::{Job, Task, TaskState, bounded};
 use crate::owner::Owner;
 use crate::owner::events::emit;
-use crate::owner::liveness::duplicates::{policy, wins};
+use crate::owner::liveness::duplicates::{finished_duplicate, policy, wins};
 use crate::owner::liveness::reopen::ends_task;
 use crate::saved;
 
@@ -167,8 +168,27 @@ impl Owner {
                 let began = ctx.now - Duration::from_millis(report.age_ms);
                 Some(self.on_still_running(from, id, (epoch, began), ctx))
             }
-            Phase::Ended { outcome, ran_us } if outcome.is_success() => {
-                self.on_late_success(from, id, (epoch, ran_us), ctx);
+            Phase::Ended { outcome, ran_us } if exited_naturally(&outcome) => {
+                let is_success = outcome.is_success();
+                let is_kept = is_success && task.state == TaskState::Failed;
+                let end = TaskEnd {
+                    outcome: Some(outcome),
+                    stopped: false,
+                    ended: ctx.now,
+                    ran_us: Some(ran_us),
+                    node: Some(from),
+                    epoch,
+                };
+                let job = self.jobs.get(&id.job)?;
+                if (task.has_orphan(from, epoch) || job.is_earlier(epoch))
+                    && let Some(duplicate) =
+                        finished_duplicate(job, id.index, &end, is_kept, ctx.now)
+                {
+                    self.liveness.partitions_mut().duplicate(duplicate);
+                }
+                if is_success {
+                    self.on_late_success(from, id, (epoch, ran_us), ctx);
+                }
                 None
             }
             _ => None,
@@ -251,11 +271,15 @@ impl Owner {
             return Note::Noted(true);
         };
         let spec = Arc::clone(&job.spec);
+        let waits_for_host = spec.waits_for_host(job.owners.len());
         let Some(mut task) = job.task_mut(id.index) else {
             return Note::Noted(true);
         };
+        // The other placement cannot start before this one's result is acknowledged, and its lease released.
+        let holds_lease =
+            waits_for_host && task.state == TaskState::Starting && exited_naturally(&outcome);
         let failed = exited_naturally(&outcome) && !outcome.is_success();
-        if failed && task.state == TaskState::Starting && task.node != Some(from) {
+        if failed && !holds_lease && task.state == TaskState::Starting && task.node != Some(from) {
             // The failure can be judged only after the other placement has started or been refused.
             return Note::Wait;
         }
@@ -263,8 +287,9 @@ impl Owner {
         let is_placed = task.state != TaskState::Pending;
         // A gang has restarted without a member that it abandoned.
         let is_obsolete = spec.sharing.gang && task.has_orphan(from, epoch);
-        let ends_task =
-            (is_here && is_placed) || (!is_obsolete && counts(&spec, &task, epoch, &outcome));
+        let ends_task = (is_here && is_placed)
+            || holds_lease
+            || (!is_obsolete && counts(&spec, &task, epoch, &outcome));
         if !ends_task {
             task.forget_orphan(from, epoch);
             if outcome == Outcome::Evicted && task.count_unseen_move(epoch) {

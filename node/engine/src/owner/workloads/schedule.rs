@@ -20,6 +20,7 @@ use crate::effect::{CommandError, Event, EventKind};
 use crate::input::RequestId;
 use crate::job::{Job, JobState};
 use crate::owner::Owner;
+use crate::owner::leases::grants::{is_in_minority, run_owners};
 use crate::owner::targets::choose_first_size;
 use crate::owner::timers::Timer;
 use crate::trust::could_run;
@@ -91,7 +92,10 @@ impl Owner {
                 .gossip
                 .resumed()
                 .is_some_and(|at| ctx.now.since(at) < ctx.config.recovery);
-        let is_ready = job.durable && job.role.paused_until().is_none() && !has_stalled;
+        let is_ready = job.durable
+            && job.role.paused_until().is_none()
+            && !has_stalled
+            && !is_in_minority(job, ctx);
         let Some(date) = agreed_date(ctx).filter(|_| is_ready) else {
             return Some(RECHECK_DELAY);
         };
@@ -325,7 +329,7 @@ impl Owner {
             after: conditions_for_run(plan),
             ..run_template(&plan.spec)
         };
-        let (id, owners) = (run_id(&run.of), plan.owners.clone());
+        let (id, owners) = (run_id(&run.of), run_owners(plan, ctx));
         let submitted = second(run.of.planned);
         choose_first_size(&self.jobs, &mut spec, submitted, ctx);
         let mut job = Job::new(id, Arc::new(spec), plan.taker, owners, submitted);

@@ -6,7 +6,7 @@ use rand::RngExt;
 use starling_placement::{Amounts, Miss, NodeFacts, Priority, could_ever};
 use starling_sorted::{Order as _, SortedSet};
 use starling_wire::declared::Version;
-use starling_wire::job::{MAX_SPEC_BYTES, Partition};
+use starling_wire::job::{MAX_SPEC_BYTES, MIN_GRANTORS, Partition};
 use starling_wire::jobs::JobMessage;
 use starling_wire::replicas::{MAX_OWNERS, MAX_REPLICAS_PER_MESSAGE};
 use starling_wire::{JobId, JobSpec, NodeId, SpecError, Time, codec};
@@ -20,6 +20,7 @@ use crate::input::RequestId;
 use crate::invariant::invariant;
 use crate::job::Job;
 use crate::owner::Owner;
+use crate::owner::leases::grants::choose_grantors;
 use crate::owner::replication::owner_set::can_own;
 use crate::owner::targets::choose_first_size;
 use crate::proofs::facts::digest;
@@ -98,7 +99,15 @@ impl Owner {
 
     /// This node, and the other owners of a job that it accepts.
     pub(in crate::owner) fn first_owners(&mut self, spec: &JobSpec, ctx: &Ctx<'_>) -> Vec<NodeId> {
-        let others = self.choose_owners(ctx.config.owners.clamp(1, MAX_OWNERS) - 1, spec, ctx);
+        let mut others = self.choose_owners(ctx.config.owners.clamp(1, MAX_OWNERS) - 1, spec, ctx);
+        if spec.waits_for_host(ctx.config.owners) && others.len() + 1 < MIN_GRANTORS {
+            // Unreachable members count, or one side of a partition would pass for a pair.
+            let mut absent = choose_grantors(spec, ctx);
+            absent.retain(|node| *node != ctx.me && !others.contains(node));
+            if others.len() + absent.len() + 1 >= MIN_GRANTORS {
+                others.extend(absent);
+            }
+        }
         led_by_me(others, spec, ctx)
     }
 
@@ -349,7 +358,7 @@ pub(in crate::owner) fn normalize(spec: &mut JobSpec) -> Result<(), SpecError> {
         spec.set_sizing(spec.sizing.specified());
     }
     spec.imply_constraints();
-    spec.sharing.preemptible = true;
+    spec.sharing.preemptible = spec.may_be_interrupted();
     spec.set_version(None);
     spec.check()?;
     if spec.is_declarable() {

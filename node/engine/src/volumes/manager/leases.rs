@@ -316,7 +316,7 @@ impl Manager<'_> {
         // An at-most-once task has a lease of its own, which this one must not extend.
         for user in tasks
             .iter()
-            .filter(|it| it.spec.partition == Partition::Keep)
+            .filter(|it| it.spec.partition != Partition::Stop)
         {
             let (task, epoch) = (user.task, user.epoch);
             self.ctx.fx.now.push(Effect::Lease { task, epoch, until });

@@ -140,7 +140,7 @@ fn later_files_name_the_project_remove_services_and_use_the_first_directory() {
         ["a", "c"]
     );
     assert_eq!(jobs[0].job.project.as_deref(), Some("two"));
-    assert_eq!(jobs[0].job.volumes, ["DIR/v:/v"]);
+    assert_eq!(jobs[0].job.volumes, ["DIR/v:/v:create"]);
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn included_files_have_their_own_directory_and_variables() {
         (&job.env["OUTER"][..], &job.env["INNER"][..]),
         ("main", "db")
     );
-    assert_eq!(job.volumes, ["DIR/db/v:/v", "DIR/db/w:/w"]);
+    assert_eq!(job.volumes, ["DIR/db/v:/v:create", "DIR/db/w:/w:create"]);
     assert_eq!(job.image.as_deref(), Some("DIR/db/."));
     assert!(
         matches!(&job.files[..], [FileRequest::Long(it)] if it.path.as_deref() == Some("DIR/db/s"))
@@ -289,4 +289,46 @@ fn every_missing_value_is_an_error_if_values_are_required() {
     }
     std::fs::write(path(".env"), "B=${UNSET_A}\n").unwrap();
     assert_eq!(missing("environment: [B]"), variable);
+}
+
+#[test]
+fn small_read_only_mounts_of_the_project_directory_are_uploaded() {
+    let large = "x".repeat(2 << 20);
+    for (mount, is_uploaded) in [
+        ("./app.conf:/x:ro", true),
+        ("./conf/:/x/:ro", true),
+        (
+            "{type: bind, source: conf/a, target: /x, read_only: true}",
+            true,
+        ),
+        ("./app.conf:/x", false),
+        ("./media:/x:ro", false),
+        ("./certs/live:/x:ro", false),
+        ("./missing:/x:ro", false),
+        ("../outside:/x:ro", false),
+    ] {
+        let file = format!(
+            "services:\n  app: {{image: a, volumes: [{mount}]}}\n  renew: {{image: a, volumes: [./certs:/certs]}}\n"
+        );
+        let files = [
+            ("shop/compose.yaml", &*file),
+            ("shop/app.conf", ""),
+            ("shop/conf/a", "a"),
+            ("shop/media/film", &large),
+            ("shop/certs/live/key", "k"),
+            ("outside", "o"),
+        ];
+        let app = project(&files, 1, &[]).unwrap().remove(0);
+        let found = (
+            app.job.files.len(),
+            app.job.volumes.len(),
+            app.local.is_some(),
+        );
+        let expected = if is_uploaded {
+            (1, 0, false)
+        } else {
+            (0, 1, true)
+        };
+        assert_eq!(found, expected, "{mount}");
+    }
 }

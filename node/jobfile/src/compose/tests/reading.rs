@@ -513,7 +513,7 @@ fn a_service_extends_another_one() {
     };
     let data = folder.path().join("base/data");
     let volumes = [
-        format!("{}:/data", data.display()),
+        format!("{}:/data:create", data.display()),
         "/srv/other:/logs:ro".to_owned(),
     ];
     let env = |job: &JobRequest| {

@@ -83,6 +83,7 @@ pub(super) const FEATURES: &[Feature] = &[
     row(ANY, 20, "secret"),
     row(ANY, 15, "max-slowdown=1100..3000"),
     row(Kind::Setting("batch service schedule"), 30, "at-most-once"),
+    row(Kind::Setting("batch schedule"), 40, "one-time"),
     row(PLAIN, 20, "replace-after=1..20"),
     row(PLAIN, 20, "reconcile=0..1"),
     row(PLAIN, 20, "port=80..81"),

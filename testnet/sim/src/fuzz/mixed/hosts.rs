@@ -77,7 +77,7 @@ impl Run<'_> {
                 .count()
                 >= owners.len()
         };
-        if spec.partition == Partition::Stop
+        if spec.partition != Partition::Keep
             && !self.destroyed.is_empty()
             && job.ids.iter().any(|(_, owners)| is_lost(owners))
         {

@@ -237,6 +237,9 @@ fn set(spec: &mut JobSpec, step: &Step, key: &str, value: &str) {
         }
         "max-slowdown" => spec.max_slowdown = number,
         "at-most-once" => spec.partition = Partition::Stop,
+        "one-time" if !step.has("at-most-once") => {
+            (spec.partition, spec.count) = (Partition::Wait, 1)
+        }
         "replace-after" => spec.replace_after_ms = u64::from(number) * 1_000,
         "reconcile" if number == 0 => spec.reconcile = Reconcile::Original,
         "reconcile" => spec.reconcile = Reconcile::Replacement,

@@ -4,7 +4,6 @@ use starling_engine::declared::name_of;
 use starling_engine::trust::TrustCommand;
 use starling_engine::{Command, Job};
 use starling_wire::NodeId;
-use starling_wire::job::Partition;
 use starling_wire::trust::{Action, NodeRole};
 
 use super::client::Submitted;
@@ -78,7 +77,7 @@ impl Run<'_> {
                 .filter(|it| !it.roster().is_admin(&machine.node));
             let jobs = workers.flat_map(|it| it.jobs());
             let open =
-                jobs.filter(|job| !job.state.is_over() && job.spec.partition == Partition::Keep);
+                jobs.filter(|job| !job.state.is_over() && !job.spec.needs_lease(job.owners.len()));
             open.filter(|job| !permits(machine, &job.spec))
                 .map(|job| (machine.node, job))
         });

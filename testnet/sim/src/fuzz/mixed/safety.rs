@@ -142,6 +142,11 @@ impl Run<'_> {
                 .values()
                 .filter_map(|job| Some(("exclusive", self.exclusive(job)?))),
         );
+        verdicts.extend(
+            self.jobs
+                .values()
+                .filter_map(|job| Some(("exclusive", self.single_instance(job)?))),
+        );
         self.record(verdicts)
     }
 
@@ -496,6 +501,34 @@ impl Run<'_> {
                 .map(|_| format!("two versions of {} run at once", spec.name))
                 .into(),
         )
+    }
+
+    /// A one-time job or a scheduled run has one instance at a time.
+    fn single_instance(&self, job: &Submitted) -> Option<Verdict> {
+        let owners = job.ids.iter().map(|(_, owners)| owners.len()).min()?;
+        if !job.spec.waits_for_host(owners) {
+            return None;
+        }
+        let twice = self.processes_of(job).find(|(here, one, _)| {
+            self.processes_of(job)
+                .any(|(there, other, _)| *one == other && here.node != there.node)
+        });
+        let is_given_up = |machine: &Machine| {
+            let mut engines = self.world.live().flat_map(|it| &it.engine);
+            self.expelled.contains(&machine.node)
+                || engines.any(|it| {
+                    it.gossip().is_removed(&machine.node) || it.gossip().has_left(&machine.node)
+                })
+        };
+        Some(match twice {
+            None => None.into(),
+            Some(_) if self.world.machines.iter().any(is_given_up) => {
+                Verdict::Excused("a node was removed while it ran")
+            }
+            Some((_, _, runs)) => {
+                Verdict::Violated(format!("{} runs on two nodes", runs.spec.name))
+            }
+        })
     }
 
     pub(super) fn processes_of(
