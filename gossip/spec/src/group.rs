@@ -44,6 +44,9 @@ pub struct Group {
     /// See [`JobSpec::skip_stages`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) skips_stages: bool,
+    /// See [`JobSpec::ends_on_success`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) ends_on_success: bool,
 }
 
 /// An init step or a sidecar. Its files are in [`JobSpec::files`].
@@ -111,6 +114,7 @@ impl Group {
             && !self.writes_in_minority
             && self.without_backup.is_empty()
             && self.update_options.is_none()
+            && !self.ends_on_success
     }
 
     /// Whether the job has no steps.

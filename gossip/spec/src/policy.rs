@@ -57,6 +57,15 @@ impl Partition {
 }
 
 impl JobSpec {
+    /// Whether a service, which has [`Restart::Always`], leaves a task alone that has exited with 0.
+    pub const fn ends_on_success(&self) -> bool {
+        self.group.ends_on_success
+    }
+
+    pub const fn set_ends_on_success(&mut self, ends: bool) {
+        self.group.ends_on_success = ends;
+    }
+
     /// Whether its task, or that of each run, waits for an unreachable host if the job has that many `owners`. In a pair
     /// the survivor must be able to continue, and a pinned task has no second node to run on.
     pub fn waits_for_host(&self, owners: usize) -> bool {
@@ -80,6 +89,7 @@ impl JobSpec {
     /// The setting that excludes [`Partition::Wait`], if there is one.
     pub fn obstacle_to_waiting(&self) -> Option<&'static str> {
         let obstacles = [
+            (self.ends_on_success(), "`service`"),
             (self.restart == Restart::Always, "`restart = \"always\"`"),
             (self.count != 1 || self.items.is_some(), "several tasks"),
             (self.sharing.gang, "`gang`"),

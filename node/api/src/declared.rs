@@ -11,7 +11,8 @@ use crate::{JobRequest, UpdateRequest};
 pub struct Declaration {
     /// The definitions. Each has a name and the project.
     pub jobs: Vec<JobRequest>,
-    /// Names whose running versions keep their images, even if a tag refers to a newer one by now.
+    /// Names whose running versions keep their images, even if a tag refers to a newer one by now. Those that have
+    /// succeeded do not run again.
     pub keep_images: Vec<String>,
     /// Names that should not run.
     pub stop: Vec<String>,

@@ -297,6 +297,10 @@ pub struct JobRequest {
     /// When to restart a task that exits. `always` makes the job a service. Default: `never`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<RestartPolicy>,
+    /// Makes the job a service although `restart` is `never` or `on-failure`: it is declared, backed up and updated like
+    /// one, but a task that exits with 0 stays finished. Default: `true` only with `restart = "always"`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<bool>,
     /// Maximum number of times a task runs, including the first, 1 to 10,000. Values above 1 require `restart`.
     /// Default: 5 with `on-failure`, no limit with `always`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -556,6 +560,12 @@ impl JobRequest {
             command: command.into_iter().map(Into::into).collect(),
             ..Self::default()
         }
+    }
+
+    /// Whether the job is a service, as opposed to a schedule or a batch job.
+    pub fn is_service(&self) -> bool {
+        self.schedule.is_none()
+            && (self.restart == Some(RestartPolicy::Always) || self.service == Some(true))
     }
 }
 

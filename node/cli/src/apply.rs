@@ -10,7 +10,7 @@ use clap::Args;
 use starling_api::{Client, ClientError, DeployEvent, DeployEventKind, JobRequest, Quantity};
 use starling_deploy::plan::Plan;
 use starling_deploy::source::{Draft, Source};
-use starling_deploy::{Asked, ClusterState, Deployer, Rollout, is_service};
+use starling_deploy::{Asked, ClusterState, Deployer, Rollout};
 
 use crate::connect::Connect;
 use crate::error::CliError;
@@ -25,13 +25,13 @@ use crate::{bind_mounts, files, images, output, values, wait};
 /// Manifests are merged with those that the project has stored, as with kubectl.
 ///
 /// Jobs from [[job]] tables, Compose services and manifests belong to a project, in which they are identified by name.
-/// Missing jobs are submitted and unchanged jobs keep running. A changed service (restart = "always") gets a rolling
+/// Missing jobs are submitted and unchanged jobs keep running. A changed service gets a rolling
 /// update; any other changed job is stopped and resubmitted. A job file with neither [[job]] tables nor a project
 /// submits a new job every time. Changes of a project's services and schedules continue if the command is interrupted.
 ///
 /// New services are watched for a moment. If one keeps crashing, its last output is shown and the exit code is 1.
 ///
-/// With several jobs, --wait waits for all that are neither services nor schedules, and fails if one of them fails.
+/// With several jobs, --wait waits for all without restart = "always" or a schedule, and fails if one of them fails.
 /// Ctrl-C leaves them running. A step that runs again also reruns the steps that wait for its success.
 ///
 /// Use `starling plan` to preview the changes.
@@ -184,7 +184,7 @@ pub(crate) async fn apply(args: ApplyArgs) -> Result<ExitCode, CliError> {
     if let [one] = &file.wanted.jobs[..]
         && one.job.project.is_none()
     {
-        let outcome = if is_service(&one.job) && !flags.wait && !args.detach {
+        let outcome = if one.job.is_service() && !flags.wait && !args.detach {
             submit_service(deployer, &one.job, flags.json).await
         } else {
             submit(&client, &one.job, flags).await

@@ -3,9 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use starling_api::{
-    Client, JobState, JobSummary, RestartPolicy, TargetState, UpdateState, clipped,
-};
+use starling_api::{Client, JobState, JobSummary, TargetState, UpdateState, clipped};
 use starling_sorted::{Order as _, SortedMap};
 
 use crate::connect::Connect;
@@ -94,7 +92,7 @@ async fn stopped_jobs(client: &Client, project: &str) -> Result<Vec<(String, Str
             continue;
         }
         let spec = client.job_without_tasks(&job.id).await?.spec;
-        if spec.restart == Some(RestartPolicy::Always) || spec.schedule.is_some() {
+        if spec.is_service() || spec.schedule.is_some() {
             stopped.push((job.id.clone(), format!("{project}/{name}")));
         }
     }

@@ -47,7 +47,6 @@ pub use run_once::fits;
 pub use starling_jobfile::cluster_state::ClusterState;
 pub use starling_jobfile::compose::Asked;
 pub use starling_jobfile::export;
-pub use watch::is_service;
 
 /// An error from a deployment.
 #[derive(Debug, thiserror::Error)]

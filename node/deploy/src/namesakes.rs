@@ -7,7 +7,7 @@ use starling_api::{JobRequest, JobState};
 use starling_jobfile::desired_jobs::DesiredJob;
 use starling_request::spec_from_request;
 
-use crate::{DeployError, Deployer, is_service};
+use crate::{DeployError, Deployer};
 
 /// The named volumes that a job can write to.
 fn written_volumes(job: &JobRequest) -> BTreeSet<String> {
@@ -36,7 +36,7 @@ impl Deployer<'_> {
                     continue;
                 }
                 let theirs = self.client.job_without_tasks(&other.id).await?.spec;
-                if !is_service(&theirs) {
+                if !theirs.is_service() {
                     continue;
                 }
                 let remedy = format!(

@@ -9,9 +9,9 @@ use futures::future::BoxFuture;
 use serde::Serialize;
 use starling_api::text::plain;
 use starling_api::{
-    ApiError, ClientError, DeclaredService, Difference, EstimateView, JobCondition, JobDetail,
-    JobRequest, JobState, JobSummary, PlanAction as Action, PlanView, RunsOn, StepView,
-    TargetState, UpdateState, codes,
+    ApiError, ClientError, DeclaredService, DeclaredState, Difference, EstimateView, JobCondition,
+    JobDetail, JobRequest, JobState, JobSummary, PlanAction as Action, PlanView, RestartPolicy,
+    RunsOn, StepView, TargetState, UpdateState, codes,
 };
 use starling_jobfile::desired_jobs::DesiredJob;
 use starling_request::spec_from_request;
@@ -20,7 +20,7 @@ use starling_spec::version::Transition;
 
 use crate::quotas::QuotaChange;
 use crate::source::Source;
-use crate::watch::{describe_health, is_service};
+use crate::watch::describe_health;
 use crate::{DeployError, Deployer, addresses, images, sizing};
 
 /// The name under which a service's missing replicas are reported as a difference.
@@ -53,7 +53,7 @@ impl UpdateStrategy {
             [Ok(before), Ok(after)] => before.transition_to(after),
             _ => Transition::Replace,
         };
-        let are_services = is_service(before) && is_service(after);
+        let are_services = before.is_service() && after.is_service();
         match transition {
             Transition::Replace => Self::Replaced,
             Transition::Retarget => Self::Retargeted,
@@ -178,6 +178,12 @@ impl Plan {
                     existing.push(client.job_without_tasks(&summary.id).await?);
                 }
             }
+            let mut declarations = Vec::new();
+            for project in source.projects.iter().filter(|name| !name.is_empty()) {
+                let declared = client.declared(project).await?.services;
+                existing.retain(|job| !is_taken_down(job, project, &declared));
+                declarations.push((project, declared));
+            }
             for one in &wanted.jobs {
                 choose_namesake(one, &mut existing)?;
             }
@@ -188,8 +194,7 @@ impl Plan {
             if jobs.iter().any(|one| one.job.on == Some(RunsOn::EachNode)) {
                 plan.replace_per_node_jobs(&jobs, &existing);
             }
-            for project in source.projects.iter().filter(|name| !name.is_empty()) {
-                let declared = client.declared(project).await?.services;
+            for (project, declared) in declarations {
                 plan.compare_update_settings(&jobs, project, &declared);
             }
             plan.quotas = QuotaChange::plan(client, &wanted.quotas).await?;
@@ -450,6 +455,17 @@ fn is_done(job: &JobSummary) -> bool {
     job.state == JobState::Finished && job.succeeded == job.count
 }
 
+/// Whether a service has succeeded and was stopped afterwards, so that it starts again.
+fn is_taken_down(job: &JobDetail, project: &str, declared: &[DeclaredService]) -> bool {
+    let is_stopped = |service: &DeclaredService| {
+        service.name == job.summary.name && service.state == DeclaredState::Stopped
+    };
+    job.spec.is_service()
+        && job.summary.project == project
+        && is_done(&job.summary)
+        && declared.iter().any(is_stopped)
+}
+
 /// Whether a service was scaled to 0.
 pub(crate) fn is_scaled_to_zero(job: &JobSummary) -> bool {
     job.count == 0
@@ -461,11 +477,12 @@ pub(crate) fn is_scaled_to_zero(job: &JobSummary) -> bool {
 
 /// Whether a service was scaled to 0, or has tasks that ended for good. During an update, the update decides about them.
 fn lacks_replicas(job: &JobDetail) -> bool {
-    let is_service = is_service(&job.spec);
+    let is_service = job.spec.is_service();
+    let restarts_always = job.spec.restart == Some(RestartPolicy::Always);
     let is_off = job.spec.on != Some(RunsOn::EachNode) && is_scaled_to_zero(&job.summary);
     let job = &job.summary;
-    let ended = job.succeeded + job.failed + job.stopped;
-    is_service && runs(job) && !is_updating(job) && (ended > 0 || is_off)
+    let has_ended = job.failed + job.stopped > 0 || (restarts_always && job.succeeded > 0);
+    is_service && runs(job) && !is_updating(job) && (has_ended || is_off)
 }
 
 /// Plans one desired job, given the existing jobs with its name, newest first.
@@ -522,7 +539,7 @@ fn problem(job: &JobDetail) -> Option<String> {
         health.state,
         JobCondition::Down | JobCondition::CrashLooping
     );
-    (is_failing && is_service(&job.spec)).then(|| describe_health(&job.summary))
+    (is_failing && job.spec.is_service()).then(|| describe_health(&job.summary))
 }
 
 /// Returns the names of the fields that differ after normalization.

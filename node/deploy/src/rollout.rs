@@ -22,7 +22,6 @@ use crate::declare::{is_declarable, is_declared};
 use crate::plan::pipeline::{earlier, order};
 use crate::plan::{Plan, Step, UpdateStrategy, is_scaled_to_zero};
 use crate::source::Source;
-use crate::watch::is_service;
 use crate::{DeployError, Deployer};
 
 /// Default time to wait for a job's dependencies.
@@ -232,7 +231,7 @@ impl Rollout<'_> {
                         step.how,
                         Some(UpdateStrategy::Replaced | UpdateStrategy::Restored)
                     );
-                if is_service(&one.job) && (has_new_tasks || step.problem.is_some()) {
+                if one.job.is_service() && (has_new_tasks || step.problem.is_some()) {
                     services.push(done.job.as_str());
                 }
             }

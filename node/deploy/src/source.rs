@@ -22,7 +22,6 @@ use starling_jobfile::{Budget, job_file, kube};
 use starling_request::{fill_in_time_zone, lacks_partition_policy, supports_waiting};
 use starling_sorted::SortedSet;
 
-use crate::watch::is_service;
 use crate::{DeployError, Deployer, run_once};
 pub use draft::{Draft, Needs};
 
@@ -429,7 +428,7 @@ async fn choose_partition_policies(
     let jobs = wanted.iter_mut().map(|one| &mut one.job);
     let jobs = Vec::from_iter(jobs.filter(|job| {
         let has_project = job.project.as_ref().is_some_and(|it| !it.is_empty());
-        (has_project || job.schedule.is_some()) && !is_service(job) && lacks_partition_policy(job)
+        (has_project || job.schedule.is_some()) && !job.is_service() && lacks_partition_policy(job)
     }));
     if !jobs.is_empty() && supports_waiting(&deployer.client.nodes().await?.items) {
         for job in jobs {

@@ -6,8 +6,8 @@ use futures::future::BoxFuture;
 use futures::future::join_all;
 use starling_api::text::plain;
 use starling_api::{
-    ClientError, JobCondition, JobDetail, JobRequest, JobState, JobSummary, LogQuery,
-    RestartPolicy, TaskState, TaskView, UpdateState, codes,
+    ClientError, JobCondition, JobDetail, JobState, JobSummary, LogQuery, TaskState, TaskView,
+    UpdateState, codes,
 };
 use starling_spec::update_options::PROMOTION_WAIT;
 use starling_spec::version::OFFLINE_WAIT;
@@ -33,11 +33,6 @@ const REPORTED_OUTPUT: (usize, usize) = (10, 300);
 const MAX_OUTPUT: usize = 64 << 10;
 /// Maximum time to read them.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Whether a job's tasks run until they are stopped.
-pub fn is_service(job: &JobRequest) -> bool {
-    job.restart == Some(RestartPolicy::Always) && job.schedule.is_none()
-}
 
 /// Whether a service's tasks keep exiting, or have used up their attempts.
 pub(crate) fn is_crashing(job: &JobSummary) -> bool {

@@ -540,6 +540,14 @@ impl Job {
         self.completion.reset();
     }
 
+    /// The number of a service's replicas that have succeeded, and are not meant to run again.
+    pub fn completed_replicas(&self) -> u32 {
+        match self.spec.ends_on_success() {
+            true => self.counts.succeeded,
+            false => 0,
+        }
+    }
+
     /// Whether both jobs run the same version of a service, as before and after a restart.
     pub fn is_same_version(&self, other: &Self) -> bool {
         // A restart records the image IDs if the job had none.

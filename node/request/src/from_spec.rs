@@ -19,6 +19,10 @@ pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
     let (restart, attempts) = match spec.restart {
         Restart::Never => (None, None),
         Restart::OnFailure => (Some(RestartPolicy::OnFailure), Some(spec.attempts)),
+        Restart::Always if spec.ends_on_success() => match spec.attempts {
+            1 => (None, None),
+            attempts => (Some(RestartPolicy::OnFailure), Some(attempts)),
+        },
         Restart::Always => (
             Some(RestartPolicy::Always),
             Some(spec.attempts).filter(|most| *most != u32::MAX),
@@ -46,6 +50,7 @@ pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
         constraints: asked.map(ToString::to_string).collect(),
         on: spec.sharing.each_node.then_some(RunsOn::EachNode),
         restart,
+        service: spec.ends_on_success().then_some(true),
         attempts,
         grace: has_own_grace.then(|| millis(spec.grace_ms.into())),
         timeout: spec.timeout_ms.map(millis),

@@ -34,7 +34,7 @@ use starling_api::{ApiError, JobRequest, MetricRequest, PartitionPolicy, Reconci
 use starling_placement::{Constraint, Resources};
 use starling_spec::job::{DEFAULT_CPU, DEFAULT_GRACE_MS, Partition, Reconcile};
 use starling_spec::vm::DEFAULT_VM_GRACE_MS;
-use starling_spec::{Group, JobSpec, Metric, Sharing, Sizing, SpecError, Vm};
+use starling_spec::{Group, JobSpec, Metric, Restart, Sharing, Sizing, SpecError, Vm};
 
 pub use batch::launch_from_request;
 pub use from_spec::request_from_spec;
@@ -106,6 +106,7 @@ fn convert(mut job: JobRequest) -> Result<JobSpec, ApiError> {
         .as_ref()
         .map_or(Ok(0), |after| after.long_millis("replace_after"))?;
     let (restart, attempts) = parse::restart(job.restart, job.attempts)?;
+    let ends_on_success = parse::ends_on_success(&job)?;
     let schedule = schedule::take_schedule(&mut job)?;
     let is_process = container.is_none() && vm.is_none();
     let mut spec = JobSpec {
@@ -126,7 +127,11 @@ fn convert(mut job: JobRequest) -> Result<JobSpec, ApiError> {
         memory_limit: memory,
         pids_limit: job.pids.filter(|_| container.is_none()),
         constraints,
-        restart,
+        restart: if ends_on_success {
+            Restart::Always
+        } else {
+            restart
+        },
         attempts,
         grace_ms,
         timeout_ms,
@@ -200,6 +205,7 @@ fn convert(mut job: JobRequest) -> Result<JobSpec, ApiError> {
     pipeline::take_pipeline(&mut job, &mut spec)?;
     publish::fill_in(&mut spec);
     group::apply(job.init_steps, job.sidecars, &mut spec)?;
+    spec.set_ends_on_success(ends_on_success);
     Ok(spec)
 }
 

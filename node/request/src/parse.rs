@@ -1,6 +1,6 @@
 //! Parses and validates single fields of a request.
 
-use starling_api::{ApiError, RestartPolicy, clipped};
+use starling_api::{ApiError, JobRequest, RestartPolicy, clipped};
 use starling_spec::job::{DEFAULT_ATTEMPTS, MAX_SLOWDOWN};
 use starling_spec::{After, Port, Restart};
 
@@ -61,6 +61,18 @@ pub(crate) fn restart(
             "set `restart` to on-failure or always, or omit `attempts`",
         )),
     }
+}
+
+/// Whether a job is a service only because of `service`.
+pub(crate) fn ends_on_success(job: &JobRequest) -> Result<bool, ApiError> {
+    let restarts_always = job.restart == Some(RestartPolicy::Always);
+    let problem = match job.service {
+        Some(true) if job.schedule.is_some() => "a scheduled job is no service",
+        Some(true) if job.keep_alive.is_some() => "a pool needs `restart = \"always\"`",
+        Some(false) if restarts_always => "a job with `restart = \"always\"` is a service",
+        service => return Ok(service == Some(true) && !restarts_always),
+    };
+    Err(ApiError::invalid("service", problem, "omit `service`"))
 }
 
 pub(crate) fn name(field: &str, name: Option<String>) -> Result<String, ApiError> {

@@ -128,5 +128,6 @@ pub fn scheduling_request(spec: &JobSpec) -> JobRequest {
         ..JobSpec::default()
     };
     reduced.set_writes_in_minority(spec.writes_in_minority());
+    reduced.set_ends_on_success(spec.ends_on_success());
     request_from_spec(&reduced)
 }

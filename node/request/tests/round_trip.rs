@@ -126,6 +126,7 @@ apart | pcv | [["shop/web#", "db"]]
 max_unavailable | pcv | [0, #] | {"restart": "always"}
 constraints | pcv | [["rack=#"], ["rack!=#"], ["rack in (a, #)"]]
 restart | pcv | ["on-failure", "always"]
+service | pcv | [true]
 attempts | pcv | [1#] | {"restart": "on-failure"}
 grace | pcv | ["#ms"]
 timeout | pcv | ["#s"]
@@ -318,7 +319,7 @@ fn every_value_is_valid_and_changes_a_minimal_job() {
 
 /// The fields whose values may appear in a snapshot.
 const SCHEDULING: &str = "name project class count max_parallel volumes expose ports cpu memory disk request resources \
-    priority gang spread near apart max_unavailable constraints restart attempts grace partition reconcile \
+    priority gang spread near apart max_unavailable constraints restart service attempts grace partition reconcile \
     replace_after max_slowdown schedule time_zone overlap late on after update";
 
 #[test]

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-use starling_api::Applied;
+use starling_api::{Applied, RestartPolicy};
 use starling_deploy::Rollout;
 use starling_deploy::plan::Plan;
-use starling_deploy::plan::pipeline::{inputs, is_step, order, position};
+use starling_deploy::plan::pipeline::{inputs, order, position};
 use starling_sorted::SortedSet;
 use starling_spec::Condition;
 
@@ -36,7 +36,7 @@ pub(super) async fn wait_for_steps(
         let id = std::slice::from_ref(&applied[at].job);
         if is_blocked && !client.job_summary(&id[0]).await?.state.is_over() {
             blocked.insert(at);
-        } else if is_step(&one.job) {
+        } else if one.job.restart != Some(RestartPolicy::Always) && one.job.schedule.is_none() {
             rollout.await_others(one, applied).await?;
             let Some(job) = wait::all(client, id).await?.and_then(|mut all| all.pop()) else {
                 return Ok(ExitCode::from(signals::INTERRUPTED));

@@ -239,6 +239,7 @@ impl Cluster {
             let apply = Apply {
                 project: change.project,
                 jobs: prepared.into_iter().map(|one| one.spec).collect(),
+                unchanged: change.keep_images,
                 stopped: change.stop,
                 prunes: change.prune,
                 provenance: None,
@@ -280,6 +281,7 @@ impl Cluster {
         let prepared = self.prepare_all(&mut change, None, 0).await?;
         let ProjectChange {
             project,
+            keep_images,
             stop,
             prune,
             author,
@@ -292,6 +294,7 @@ impl Cluster {
         let apply = Apply {
             project: project.clone(),
             jobs: prepared.iter().map(|it| it.spec.clone()).collect(),
+            unchanged: keep_images,
             stopped: stop,
             prunes: prune,
             provenance: author.map(|author| Provenance {

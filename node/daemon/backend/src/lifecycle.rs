@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use starling_api::{
-    ApiError, Change, Changed, JobDetail, JobState, JobSummary, RestartPolicy, RunsOn, TargetState,
-    UpdateState, codes,
+    ApiError, Change, Changed, JobDetail, JobState, JobSummary, RunsOn, TargetState, UpdateState,
+    codes,
 };
 use starling_engine::{Command, CommandError, Reply};
 use starling_http::{Backend as _, JobRef, StopTarget, TaskRef};
@@ -163,7 +163,7 @@ impl Cluster {
         let job = self.job_from(id.job, &owner, false).await?;
         let name = name_of(&job.summary);
         let replica = format!("{name}.{}", id.index);
-        if job.spec.restart != Some(RestartPolicy::Always) || job.spec.schedule.is_some() {
+        if !job.spec.is_service() {
             let text = format!("task {replica} is not a replica of a service");
             return Err(impossible(text, "submit the job again"));
         }

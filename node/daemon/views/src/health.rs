@@ -144,11 +144,11 @@ struct Tasks<'a> {
 
 impl<'a> Tasks<'a> {
     fn service(self, ready: u32, summary: &JobSummary) -> Verdict {
-        let (job, wanted) = (self.job, self.job.wanted());
+        let job = self.job;
         if job.is_asleep() {
             return (JobCondition::Asleep, None);
         }
-        if wanted == 0 {
+        if job.wanted() == 0 {
             return match job.spec.sharing.each_node {
                 true => (
                     JobCondition::Down,
@@ -157,6 +157,7 @@ impl<'a> Tasks<'a> {
                 false => (JobCondition::Stopped, Some("scaled to 0".to_owned())),
             };
         }
+        let wanted = job.wanted().saturating_sub(job.completed_replicas());
         let update = summary.update.as_ref().filter(|_| job.is_updating());
         if let Some(update) = update.filter(|_| job.update.paused) {
             let reason = update

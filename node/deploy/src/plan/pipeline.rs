@@ -9,11 +9,10 @@ use starling_spec::pipeline::Input;
 
 use super::{Plan, Step, UpdateStrategy, differences, is_done, runs};
 use crate::DeployError;
-use crate::watch::is_service;
 
 /// Whether a job runs once and finishes.
 pub fn is_step(job: &JobRequest) -> bool {
-    !is_service(job) && job.schedule.is_none()
+    !job.is_service() && job.schedule.is_none()
 }
 
 /// The position in the file of the job `name` in the project of `one`.

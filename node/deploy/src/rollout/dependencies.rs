@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{Rollout, duration};
 use crate::DeployError;
-use crate::watch::{is_crashing, is_service};
+use crate::watch::is_crashing;
 
 /// Time after which a wait is announced.
 const NOTICE_DELAY: Duration = Duration::from_secs(3);
@@ -47,7 +47,7 @@ impl Rollout<'_> {
                     .note(&format!("waiting until `{on}` {condition}"));
             }
             let outcome = holds(condition, detail, &mut unchecked_since);
-            if outcome != Ok(true) && is_service(&detail.spec) && is_crashing(&detail.summary) {
+            if outcome != Ok(true) && detail.spec.is_service() && is_crashing(&detail.summary) {
                 crashing = true;
                 return Ok(true);
             }

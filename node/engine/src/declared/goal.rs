@@ -79,6 +79,18 @@ impl Declarations {
         })
     }
 
+    /// The goal of a service that ends on success, if it has finished with this definition and no command is pending.
+    pub(super) fn finished_goal(&self, spec: &JobSpec) -> Option<Goal> {
+        let service = self.service(&super::name_of(spec))?;
+        let goal = self.goal(service)?;
+        let has_finished = spec.ends_on_success()
+            && service.current.as_ref()?.phase == Phase::Finished
+            && self.progress(service) == Progress::Applied
+            && goal.spec.count == spec.count
+            && goal.spec.transition_to(spec) == Transition::Keep;
+        has_finished.then_some(goal)
+    }
+
     pub fn progress(&self, service: &Service) -> Progress {
         let current = service
             .current

@@ -62,8 +62,8 @@ pub(crate) fn plan(service: &Service, goal: &Goal, current: &Job, update: Option
         return Action::Keep;
     }
     let count = count_for(&newest.spec, goal);
-    let restores =
-        update.is_none() && current.counts.ended() > 0 && service.count.stamp.at > settled;
+    let is_missing = current.counts.ended() > current.completed_replicas();
+    let restores = update.is_none() && is_missing && service.count.stamp.at > settled;
     match restores || (count != requested_count(newest) && !newest.spec.sharing.each_node) {
         true => Action::Scale(count),
         false => Action::Keep,

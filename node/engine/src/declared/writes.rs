@@ -35,6 +35,9 @@ pub enum Change {
 pub struct Apply {
     pub project: String,
     pub jobs: Vec<JobSpec>,
+    /// The names in `jobs` that do not run again if they have finished with the same definition.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unchanged: Vec<String>,
     /// The names that should not run.
     pub stopped: Vec<String>,
     /// Whether all names that are not in `jobs` should not run.
@@ -161,6 +164,11 @@ impl<'a> Writer<'a> {
             .collect();
         let mut running = SortedMap::new();
         for spec in &apply.jobs {
+            let is_unchanged = restores.is_some() || apply.unchanged.contains(&spec.name);
+            if let Some(goal) = table.finished_goal(spec).filter(|_| is_unchanged) {
+                running.insert(&spec.name, (goal.hash, goal.count));
+                continue;
+            }
             let count = counts
                 .get(&spec.name)
                 .copied()

@@ -36,7 +36,7 @@ export function sharingFacts(spec) {
     ...(spec.constraints ?? []).map((text) => text.replace(/^floating-address=/, "address ")),
   ];
   return [
-    ["Priority", spec.priority ?? (spec.restart === "always" ? "service" : "batch")],
+    ["Priority", spec.priority ?? (spec.restart === "always" || spec.service ? "service" : "batch")],
     ["Gang", spec.gang && "all tasks start together"],
     ["Reserved per task", [cpuAndMemory({ cpu: spec.cpu ?? "100m", memory: spec.memory, ...spec.request }), ...named].join(", ")],
     ["Limits", cpuAndMemory({ cpu: limit(spec.cpu), memory: limit(spec.memory) })],

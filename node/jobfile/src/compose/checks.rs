@@ -93,6 +93,7 @@ fn line_of(service: &Service<'_>, field: &str) -> usize {
         "memory_swap" => &["memswap_limit"],
         "address" => &["x-address"],
         "partition" => &["x-partition"],
+        "service" => &["x-service"],
         "update" => &["x-update", "deploy"],
         "publish" => &["x-publish", "labels"],
         "routes" => &["x-routes", "labels"],

@@ -229,6 +229,9 @@ fn share_restart_and_grace(group: &mut [Service<'_>], problems: &mut Problems) {
         )
     };
     let policy = policies.max_by_key(rank).unwrap_or_default();
+    let is_always = policy.0 == Some(RestartPolicy::Always);
+    let main = group.last().filter(|_| !is_always);
+    let service = main.and_then(|main| main.job.service);
     let graces = group.iter_mut().filter_map(|it| take(&mut it.job.grace));
     let grace = graces.max_by_key(|it| it.long_millis("grace").unwrap_or_default());
     for member in group {
@@ -248,6 +251,7 @@ fn share_restart_and_grace(group: &mut [Service<'_>], problems: &mut Problems) {
             );
         }
         (member.job.restart, member.job.attempts) = policy;
+        member.job.service = service;
         member.job.grace.clone_from(&grace);
     }
 }

@@ -171,7 +171,7 @@ fn services<'a>(
     }
     add_links(&mut all, problems);
     groups::resolve(&mut all, problems);
-    restart::apply_swarm_rules(&mut all, problems);
+    restart::choose_services(&mut all, problems);
     networks::connect(&mut all, &model.networks, project, problems);
     let volumes = mounts::declared(&model.volumes, project, problems);
     for service in &mut all {

@@ -1,4 +1,4 @@
-//! Restart policies: `restart`, `deploy.restart_policy`, and the defaults of Swarm stacks.
+//! Restart policies, the defaults of Swarm stacks, and the choice between a service and a job that runs once.
 
 use std::collections::BTreeSet;
 
@@ -77,9 +77,8 @@ pub(super) fn has_policy(service: &Service<'_>) -> bool {
     policy.is_some() || service.node.get("restart").is_some()
 }
 
-/// Applies the rules for Swarm stacks, where every service gets rolling updates and is restarted by default. A service
-/// whose completion another one awaits is exempt.
-pub(super) fn apply_swarm_rules(all: &mut [Service<'_>], problems: &mut Problems) {
+/// Makes each service of the file a service of the cluster, whatever its restart policy, unless it is meant to complete.
+pub(super) fn choose_services(all: &mut [Service<'_>], problems: &mut Problems) {
     let dependencies = all.iter().flat_map(|service| &service.dependencies);
     let awaited = dependencies.filter(|one| one.after.condition == Condition::Succeeded);
     let awaited: BTreeSet<String> = awaited.map(|one| one.after.name.clone()).collect();
@@ -89,61 +88,36 @@ pub(super) fn apply_swarm_rules(all: &mut [Service<'_>], problems: &mut Problems
         .filter_map(|it| map(it.node.get("deploy")?, "").ok());
     let is_stack = is_stack.flatten().any(|(key, _)| key.text != "resources");
     for service in all {
-        let is_awaited = awaited.contains(service.name());
-        if service.job.update.is_some() {
-            make_updatable(service, is_awaited, problems);
-        }
+        let completes = awaited.contains(service.name()) || is_meant_to_complete(service);
+        let lacks_policy = !completes && !has_policy(service);
         let (name, line) = (&service.key.text, service.key.line);
-        let is_service = service.job.restart == Some(RestartPolicy::Always);
-        if service.each_node && is_service {
-            service.job.on = Some(RunsOn::EachNode);
-        } else if service.each_node {
-            let text = "without `restart: always`, `deploy.mode: global` runs the service only on the present nodes, and Swarm's default of restarting it does not apply";
-            problems.warn(line, text);
-        } else if (is_stack || service.node.get("deploy").is_some())
-            && !(is_service || is_awaited || has_policy(service))
-        {
+        if lacks_policy && service.job.update.is_some() {
+            service.job.restart = Some(RestartPolicy::Always);
+        } else if lacks_policy && (is_stack || service.node.get("deploy").is_some()) {
             let text = format!(
                 "service `{name}` has no restart policy, so it is not restarted, although Swarm would restart it; \
                  set `restart: always` or `restart: \"no\"`"
             );
             problems.warn(line, text);
         }
+        if !completes && !service.job.is_service() {
+            service.job.service = Some(true);
+        }
+        if service.job.is_service() {
+            service.job.on = service.each_node.then_some(RunsOn::EachNode);
+        } else if service.job.update.is_some() {
+            let text = format!("`update_config` has no effect: `{name}` runs to completion");
+            problems.warn(service.line("deploy"), text);
+        }
     }
 }
 
-/// Turns a job with `update_config` into a service, because only services get rolling updates.
-fn make_updatable(service: &mut Service<'_>, is_awaited: bool, problems: &mut Problems) {
-    let (name, line, has_policy) = (
-        &service.key.text,
-        service.line("deploy"),
-        has_policy(service),
-    );
-    let job = &mut service.job;
-    let remedy = "for a task that runs to completion, remove `update_config`";
-    match job.restart {
-        Some(RestartPolicy::Always) => {}
-        _ if is_awaited => {
-            let text = format!(
-                "`update_config` has no effect: another service waits until `{name}` completes"
-            );
-            return problems.warn(line, text);
-        }
-        Some(_) => {
-            job.attempts.take_if(|attempts| *attempts == MAX_ATTEMPTS);
-            let text = format!(
-                "`update_config` makes `{name}` a service, which is also restarted after exit code 0; {remedy}"
-            );
-            problems.warn(line, text);
-        }
-        None if has_policy => {
-            job.attempts = Some(1);
-            let text = format!(
-                "`update_config` makes `{name}` a service, which counts as down after it exits; {remedy}"
-            );
-            problems.warn(line, text);
-        }
-        None => {}
-    }
-    job.restart = Some(RestartPolicy::Always);
+/// Whether a service's own keys make it a job that runs once.
+fn is_meant_to_complete(service: &Service<'_>) -> bool {
+    let job = &service.job;
+    let has_deadline = job.target.as_ref().is_some_and(|it| it.finish.is_some());
+    // That is how a Swarm stack runs a command once on each node.
+    let is_once_per_node =
+        service.each_node && job.restart.is_none() && job.update.is_none() && has_policy(service);
+    job.service == Some(false) || has_deadline || is_once_per_node
 }

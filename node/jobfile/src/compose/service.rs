@@ -307,6 +307,7 @@ fn field(
             job.partition =
                 policy.map_err(|error| Fault::new(node.line, format!("`x-partition`: {error}")))?;
         }
+        "x-service" => job.service = Some(boolean(node)?),
         "x-update" => super::update::stages(job, node)?,
         "x-publish" => {
             for text in texts(node)? {

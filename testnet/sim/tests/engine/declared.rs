@@ -1,5 +1,6 @@
 //! Declared services and schedules. The composed fuzzer covers concurrent commands.
 
+mod completion;
 mod roles;
 mod sets;
 

@@ -138,7 +138,9 @@ impl Owner {
             .filter(|it| it.schedule.is_none());
         let awaits_it =
             |after: &After| after.condition == Condition::Succeeded && after.name == spec.name;
-        spec.partition == Partition::Wait || declared.any(|it| it.after.iter().any(awaits_it))
+        spec.partition == Partition::Wait
+            || spec.ends_on_success()
+            || declared.any(|it| it.after.iter().any(awaits_it))
     }
 
     fn has_later_namesake(&self, job: &Job) -> bool {

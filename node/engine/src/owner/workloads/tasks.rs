@@ -178,6 +178,7 @@ impl Owner {
             return violated!("{id} exited: unknown job");
         };
         let (restart, most) = (job.spec.restart, job.spec.attempts);
+        let ends_on_success = job.spec.ends_on_success();
         let watch = job.watch();
         let Some(mut task) = job.task_mut(id.index) else {
             return violated!("{id} exited: unknown task");
@@ -203,6 +204,7 @@ impl Owner {
         let wanted = match restart {
             Restart::Never => false,
             Restart::OnFailure => state == TaskState::Failed,
+            Restart::Always if ends_on_success => state == TaskState::Failed,
             Restart::Always => state != TaskState::Stopped && !task.halting,
         };
         let again = wanted && (task.attempts < most || most == u32::MAX);

@@ -81,6 +81,7 @@ impl<'a> Run<'a> {
         let apply = Apply {
             project: project.clone(),
             jobs: jobs.iter().map(|it| it.1.clone()).collect(),
+            unchanged: Vec::new(),
             stopped: Vec::new(),
             prunes: restores.is_some(),
             provenance: Some(Provenance {
