@@ -40,6 +40,8 @@ fn digests(name: &str, text: &str, on: Option<&str>) -> Vec<String> {
         if one.job.schedule.is_some() && !text.contains("time_zone") && !text.contains("timeZone") {
             one.job.time_zone = Some("UTC".to_owned());
         }
+        // The changelog of 0.5.0 has this difference.
+        one.job.service = None;
         let job = one.name().to_owned();
         // A client sends the request as JSON.
         let sent = serde_json::from_str(&serde_json::to_string(&one.job).unwrap()).unwrap();

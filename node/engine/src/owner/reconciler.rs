@@ -123,6 +123,13 @@ impl Reconciler {
         }
     }
 
+    /// A job has finished. If it may have succeeded, the next `apply` must know that, or it would run it again.
+    pub(super) fn note_success(&mut self, job: &Job) {
+        if job.spec.ends_on_success() {
+            self.note_change(job);
+        }
+    }
+
     pub(super) fn contacts(&self) -> impl Iterator<Item = NodeId> {
         self.contacts.keys().copied()
     }

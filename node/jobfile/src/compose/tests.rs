@@ -289,7 +289,6 @@ fn ignored_keys_warn_with_their_line() {
         ("container_name: web", 4),
         ("volumes: [\"/a:/b:roz\"]", 4),
         ("deploy: {resources: {reservations: {pids: 10}}}", 4),
-        ("deploy: {mode: global}", 2),
         ("mem_limit: 1g\n    mem_reservation: 2g", 2),
         ("deploy:\n      rollback_config: {order: start-first}", 5),
         ("deploy:\n      restart_policy:\n        delay: 5s", 6),
@@ -607,7 +606,7 @@ fn a_floating_address_needs_a_service_with_a_port_on_all_addresses() {
     assert!(read(text).unwrap().jobs[0].job.addresses().eq(["10.0.0.9"]));
     for (from, to, cause) in [
         ("10.0.0.9", "10.0.0.9/24", "without a prefix"),
-        ("always", "'no'", "only a service"),
+        ("restart: always", "x-service: false", "only a service"),
         ("'53:53/udp'", "", "no port"),
         ("10.0.0.9", "fd00::9", "IPv6"),
         ("'53:", "'10.0.0.9:53:", "cannot be bound"),

@@ -40,7 +40,7 @@ async fn the_services_of_a_compose_file_run_as_containers() {
         runtime.image
     );
     std::fs::write(&file, &text).unwrap();
-    let args = ["apply", "-f", file.to_str().unwrap()];
+    let args = ["apply", "--detach", "-f", file.to_str().unwrap()];
     let output = world.cli(0, &args).await;
     assert!(
         output.err.contains("compose.yaml:19: `logging`"),
@@ -138,20 +138,20 @@ volumes:
         .lines()
         .map(|line| line.split("  ").nth(1).unwrap())
         .collect();
-    assert_eq!(names, ["db", "migrate", "web"]);
-    for (job, output) in [(&jobs[1], "yes\n"), (&jobs[2], "done\nthe data\n")] {
+    assert_eq!(names, ["migrate", "db", "web"]);
+    for (job, output) in [(&jobs[0], "yes\n"), (&jobs[2], "done\nthe data\n")] {
         all_succeeded_once(&world.over(0, job).await, 1);
         assert_eq!(world.cli(0, &["logs", job]).await.ok(), output);
     }
-    world.cli(0, &["stop", &jobs[0]]).await.ok();
-    world.over(0, &jobs[0]).await;
+    world.cli(0, &["stop", &jobs[1]]).await.ok();
+    world.over(0, &jobs[1]).await;
 
     // A dependency that never becomes healthy is reported with the reason.
     let broken = text.replace("test -e /data/ready", "echo no >&2; exit 1");
     std::fs::write(&file, format!("{broken}name: broken\n")).unwrap();
     let error = world.cli(0, &["apply", "-f", path, "--on", "node-1"]).await;
     let error = error.fails(1);
-    let expected = "`migrate` waits until `db` is healthy, which can no longer happen: ";
+    let expected = "`migrate` waits until `db` is healthy, but broken/db failed: ";
     assert!(error.contains(expected), "{error}");
     assert!(
         error.contains("health check exited with code 1: no"),

@@ -257,6 +257,7 @@ impl Owner {
         let reopens = was_over && job.counts.open() > 0;
         if over {
             job.finish(copy.finished.unwrap_or(ctx.now), ctx.now);
+            self.reconciler.note_success(job);
             ctx.fx.saves.push(saved::save_job(job));
             // Retention counts from now, because clocks differ.
             let until = ctx.now + ctx.config.retention;

@@ -344,6 +344,7 @@ impl Owner {
 
         if job.counts.open() == 0 {
             job.finish(ctx.now, ctx.now);
+            self.reconciler.note_success(job);
             ctx.fx.saves.push(saved::save_job(job));
             self.timers
                 .set(ctx.now + ctx.config.retention, Timer::Retention(id.job));
@@ -362,5 +363,6 @@ impl Owner {
         self.supervise_soon(id.job, ctx);
         self.scheduler.dequeue(&key, id.index);
         self.scheduler.remove_placement(node, id, &self.jobs);
+        self.conclude_update(id.job, ctx);
     }
 }

@@ -320,6 +320,21 @@ impl Owner {
         }
     }
 
+    /// Ends an update whose tasks have all exited for good. Without a result, the declaration would begin it again.
+    pub(super) fn conclude_update(&mut self, id: JobId, ctx: &mut Ctx<'_>) {
+        let is_open = |job: &&Job| !job.update.complete && !job.update.given_up;
+        let job = self.jobs.get(&id).filter(is_open);
+        let job = job.filter(|job| job.state == JobState::Finished);
+        let Some((job, before)) = job.and_then(|job| Some((job, job.spec.replaces?))) else {
+            return;
+        };
+        match rollout::failure(job, false) {
+            // No task is left with which it could pause.
+            Some(why) => self.fail_update(id, OnFailure::RollBack, &why, ctx),
+            None => self.complete_update(id, before, ctx),
+        }
+    }
+
     /// Whether neither version can run before a node returns. The update would only time out.
     fn needs_offline_node(&self, id: JobId, before: JobId, ctx: &Ctx<'_>) -> bool {
         let Some((job, old)) = self.jobs.get(&id).zip(self.jobs.get(&before)) else {

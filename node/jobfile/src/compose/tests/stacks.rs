@@ -5,29 +5,43 @@ use starling_request::MAX_ATTEMPTS;
 use super::*;
 
 #[test]
-fn update_config_makes_a_service_under_any_restart_policy() {
-    for (policy, attempts, warnings) in [
-        ("", None, 0),
-        (
-            ", restart_policy: {condition: any, max_attempts: 0}",
-            None,
-            0,
-        ),
-        (", restart_policy: {condition: on-failure}", None, 1),
-        (
-            ", restart_policy: {condition: on-failure, max_attempts: 2}",
-            Some(3),
-            1,
-        ),
-        (", restart_policy: {condition: none}", Some(1), 1),
+fn each_restart_policy_gives_a_service_unless_it_is_meant_to_complete() {
+    let on_failure = Some(RestartPolicy::OnFailure);
+    for (keys, restart, is_service) in [
+        ("tty: true", None, true),
+        ("restart: 'no'", None, true),
+        ("restart: on-failure", on_failure, true),
+        ("deploy: {mode: global}", None, true),
+        ("deploy: {mode: global}\n    restart: 'no'", None, false),
+        ("x-service: false", None, false),
+        ("x-target: {finish: 1h}", None, false),
     ] {
-        let (job, found) = service_with(&format!("deploy: {{update_config: {{}}{policy}}}"));
-        let expected = (Some(RestartPolicy::Always), attempts, warnings);
+        let (job, _) = service_with(keys);
         assert_eq!(
-            (job.restart, job.attempts, found.len()),
-            expected,
-            "{policy}"
+            (job.restart, job.is_service()),
+            (restart, is_service),
+            "{keys}"
         );
+    }
+}
+
+#[test]
+fn update_config_changes_only_the_default_of_the_restart_policy() {
+    use RestartPolicy::{Always, OnFailure};
+    for (policy, restart, attempts) in [
+        ("null", Some(Always), None),
+        ("{condition: any, max_attempts: 0}", Some(Always), None),
+        (
+            "{condition: on-failure, max_attempts: 2}",
+            Some(OnFailure),
+            Some(3),
+        ),
+        ("{condition: none}", None, None),
+    ] {
+        let keys = format!("deploy: {{update_config: {{}}, restart_policy: {policy}}}");
+        let (job, warnings) = service_with(&keys.replace(", restart_policy: null", ""));
+        assert_eq!((job.restart, job.attempts), (restart, attempts), "{policy}");
+        assert!(job.is_service() && warnings.is_empty(), "{policy}");
     }
     let text = "services:
   a: {image: x, deploy: {update_config: {}}}

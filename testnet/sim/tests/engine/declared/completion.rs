@@ -6,6 +6,7 @@ use starling_wire::declared::Phase;
 use starling_wire::{JobSpec, NodeId};
 
 use super::{SECOND, apply, change, cluster, state, versions, web};
+use crate::common::{finished, running};
 
 /// A service whose tasks exit with `code` after `millis`.
 fn exiting(version: &str, millis: u64, code: u32, attempts: u32) -> JobSpec {
@@ -52,7 +53,9 @@ fn a_success_is_repeated_only_after_a_change_or_down() {
         let node = |turn: usize| nodes[(seed as usize + turn) % nodes.len()];
         let (first, second) = (exiting("1", seed * 300, 0, 1), exiting("2", 100, 0, 1));
         apply(&mut world, node(0), std::slice::from_ref(&first));
-        assert_eq!(total_starts(&mut world), 1, "seed {seed}");
+        let job = state(&world, node(0)).0.job;
+        assert!(world.run_until(10 * SECOND, |world| finished(world, node(0), job)));
+        world.run_for(SECOND / 10);
         for turn in 1..3 {
             apply_unchanged(&mut world, node(turn), &first);
             assert_eq!(total_starts(&mut world), 1, "seed {seed}");
@@ -87,8 +90,26 @@ fn a_running_service_outlasts_its_node_although_it_has_one_attempt() {
         let (mut world, nodes) = cluster(seed, 5);
         apply(&mut world, nodes[0], &[exiting("1", 360_000_000, 0, 1)]);
         let job = state(&world, nodes[0]).0.job;
-        world.lose(crate::common::running(&world, job)[0]);
+        world.lose(running(&world, job)[0]);
         assert_eq!(total_starts(&mut world), 2, "seed {seed}");
         assert_eq!(versions(&world), ["1"]);
+    }
+}
+
+#[test]
+fn an_update_whose_only_attempt_fails_is_rolled_back_once() {
+    for volumes in [vec![], vec!["data".to_owned()]] {
+        let (mut world, nodes) = cluster(1, 3);
+        for (version, millis) in [("1", 360_000_000), ("2", 10)] {
+            let spec = JobSpec {
+                volumes: volumes.clone(),
+                ..exiting(version, millis, 1, 1)
+            };
+            apply(&mut world, nodes[0], &[spec]);
+        }
+        // With a volume, the old task stops first and starts again.
+        assert_eq!(total_starts(&mut world), 2 + volumes.len());
+        assert_eq!(versions(&world), ["1"]);
+        assert!(matches!(state(&world, nodes[0]).1, Progress::Failed(_)));
     }
 }

@@ -264,7 +264,7 @@ pub(super) fn has_passed(task: &Task, watch: Duration, now: Time) -> bool {
 }
 
 /// The reason why an update has failed, if it has.
-fn failure(job: &Job, is_late: bool) -> Option<String> {
+pub(super) fn failure(job: &Job, is_late: bool) -> Option<String> {
     for (index, task) in (0..).zip(&job.tasks) {
         let id = text::task_name(job.task_id(index), Some(&job.spec));
         let ended = task.outcome.as_ref().map(Outcome::to_string);
