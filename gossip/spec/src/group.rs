@@ -38,6 +38,9 @@ pub struct Group {
     /// See [`JobSpec::volumes_without_backup`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) without_backup: Vec<String>,
+    /// See [`JobSpec::volumes_without_copies`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) without_copies: Vec<String>,
     /// See [`JobSpec::update_options`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) update_options: Option<Box<UpdateOptions>>,
@@ -113,6 +116,7 @@ impl Group {
             && self.version.is_none()
             && !self.writes_in_minority
             && self.without_backup.is_empty()
+            && self.without_copies.is_empty()
             && self.update_options.is_none()
             && !self.ends_on_success
     }

@@ -59,5 +59,5 @@ pub use sharing::Sharing;
 pub use sizing::{PerformanceTarget, Sizing};
 pub use update::{Scale, Update, UpdateProgress};
 pub use vm::Vm;
-pub use volume_copies::{CopyPolicy, VolumeCopy, VolumePart};
+pub use volume_copies::{CopyKind, CopyPolicy, VolumeCopy, VolumePart};
 pub use volumes::VolumeHome;

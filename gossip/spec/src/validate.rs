@@ -258,7 +258,7 @@ impl JobSpec {
             }
             if !(1..=MAX_COPIES).contains(&policy.count) {
                 return wrong(
-                    "the number of copies must be 1 to 3",
+                    "the number of copies must be 1 to 3, or 0 without other options",
                     "write for example copies=1",
                 );
             }

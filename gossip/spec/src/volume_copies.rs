@@ -18,6 +18,27 @@ const MAX_PARTS: usize = 2;
 /// The allowed range of durations, in milliseconds: one second to 30 days.
 pub(crate) const SPANS_MS: std::ops::RangeInclusive<u64> = 1_000..=30 * 24 * 3_600_000;
 
+/// The default interval between copies, in milliseconds.
+pub const DEFAULT_INTERVAL_MS: u64 = 15 * 60_000;
+
+/// The reason for a copy, which determines how much it may cost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyKind {
+    /// A policy or a user has asked for it.
+    #[default]
+    Requested,
+    /// Nobody has asked for it, so it freezes tasks only briefly and leaves ample disk space.
+    Default,
+    /// A drain moves volumes that have no policy. It freezes tasks only briefly.
+    Move,
+}
+
+impl CopyKind {
+    pub const fn is_requested(&self) -> bool {
+        matches!(self, Self::Requested)
+    }
+}
+
 /// The copy policy of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -56,7 +77,7 @@ impl CopyPolicy {
         let (head, before) = command.map_or((text, None), |(rest, cmd)| (rest, Some(cmd)));
         let mut policy = Self {
             count: 1,
-            every_ms: 15 * 60_000,
+            every_ms: DEFAULT_INTERVAL_MS,
             before: before.unwrap_or_default().to_owned(),
             lost_after_ms: None,
         };
@@ -149,6 +170,19 @@ impl crate::JobSpec {
         self.group.writes_in_minority = writes;
     }
 
+    /// The volumes with the option `copies=0`.
+    pub fn volumes_without_copies(&self) -> &[String] {
+        &self.group.without_copies
+    }
+
+    /// Moves the policies that only decline the default copy to [`Self::volumes_without_copies`].
+    pub fn separate_declined_copies(&mut self) {
+        let declined = self.volume_copies.extract_if(.., |_, policy| {
+            policy.count == 0 && policy.lost_after_ms.is_none() && policy.before.is_empty()
+        });
+        self.group.without_copies = declined.map(|(name, _)| name).collect();
+    }
+
     /// The volumes with the option `backup=false`.
     pub fn volumes_without_backup(&self) -> &[String] {
         &self.group.without_backup
@@ -161,12 +195,10 @@ impl crate::JobSpec {
 
 impl fmt::Display for CopyPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "copies={},every={}",
-            self.count,
-            format_duration(self.every_ms)
-        )?;
+        write!(f, "copies={}", self.count)?;
+        if self.count > 0 {
+            write!(f, ",every={}", format_duration(self.every_ms))?;
+        }
         if let Some(lost_after) = self.lost_after_ms {
             write!(f, ",lost_after={}", format_duration(lost_after))?;
         }
@@ -220,6 +252,9 @@ pub struct VolumeCopy {
     /// The parts of the copy. Empty if the copy was removed.
     #[serde(rename = "p", default, skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<VolumePart>,
+    /// Whether neither a policy nor a user has asked for it. Only a user or a drain promotes such a copy.
+    #[serde(rename = "d", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_default: bool,
 }
 
 /// A part of a volume's data.
@@ -282,6 +317,7 @@ mod tests {
             host: String::new(),
             taken: Time(taken),
             parts,
+            is_default: false,
         };
         let part = VolumePart {
             in_engine: true,

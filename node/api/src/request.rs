@@ -298,7 +298,7 @@ pub struct JobRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<RestartPolicy>,
     /// Makes the job a service although `restart` is `never` or `on-failure`: it is declared, backed up and updated like
-    /// one, but a task that exits with 0 stays finished. Default: `true` only with `restart = "always"`.
+    /// one, but a task that exits with 0 stays finished. Default: `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<bool>,
     /// Maximum number of times a task runs, including the first, 1 to 10,000. Values above 1 require `restart`.

@@ -34,7 +34,7 @@ pub struct VolumeStatus {
     pub copies: Vec<VolumeCopyView>,
     /// The previous generation of the copies on reachable nodes, the newest first.
     pub older_copies: Vec<VolumeCopyView>,
-    /// How many copies its jobs ask for.
+    /// How many copies it should have: as many as its jobs ask for, or by default one.
     pub wanted_copies: u32,
     /// The interval between copies, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]

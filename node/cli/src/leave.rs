@@ -8,22 +8,27 @@ use starling_api::{Client, ClientError, MemberRole, NodeRef, NodeState, choose_n
 
 use crate::connect::Connect;
 use crate::error::CliError;
-use crate::output;
+use crate::{output, volume_moves};
 
 /// Interval between requests for the node's state.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of failed requests after which the daemon counts as stopped. A proxy in front of it still accepts connections.
 const MAX_FAILURES: u32 = 40;
+/// Time after which tasks are evicted, so that their volumes can move.
+const DRAIN_DEADLINE: Duration = Duration::from_secs(120);
 
-/// Move a node's tasks to other nodes and stop its daemon
+/// Move a node's tasks and volumes to other nodes and stop its daemon
 ///
-/// Services move as in an update, and other tasks restart elsewhere. Tasks whose volumes stay on the node wait for it. The
-/// node rejoins when its daemon is started again. For a node that is dead, use `nodes rm`.
+/// Services move as in an update, and other tasks restart elsewhere. The command fails if data would stay on the node.
+/// The node rejoins when its daemon is started again. For a node that is dead, use `nodes rm`.
 #[derive(Args, Debug)]
 pub struct LeaveArgs {
     /// Node name or ID prefix [default: the node of the daemon]
     node: Option<String>,
-    /// Return immediately; the node leaves in the background
+    /// Leave the node's volumes and host paths where they are; their tasks wait for the node
+    #[arg(long)]
+    keep_data: bool,
+    /// Return once the volumes have moved; the node leaves in the background
     #[arg(long)]
     detach: bool,
     /// Print JSON
@@ -45,7 +50,10 @@ pub(crate) async fn leave(args: LeaveArgs) -> Result<ExitCode, CliError> {
             "node {name} is not running; `starling nodes rm {name}` removes it"
         )));
     }
-    crate::volume_status::warn_of_drain(&client, &node, true).await;
+    if !args.keep_data {
+        let was_draining = nodes.iter().any(|it| it.id == node.id && it.draining);
+        move_volumes(&client, &node, was_draining).await?;
+    }
     warn_of_only_admin(&client, &node).await;
     client.leave(&node.id).await?;
     if !args.detach {
@@ -57,6 +65,20 @@ pub(crate) async fn leave(args: LeaveArgs) -> Result<ExitCode, CliError> {
         (false, false) => output::line(&format!("{name} has left the cluster"))?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Moves the volumes with a drain. That ends afterwards, so that the node accepts tasks if it stays or returns.
+async fn move_volumes(client: &Client, node: &NodeRef, was_draining: bool) -> Result<(), CliError> {
+    let remedy = "the node has not left; use --keep-data to leave without this data";
+    if !volume_moves::check(client, node, remedy).await? {
+        return Ok(());
+    }
+    client.drain(&node.id, Some(DRAIN_DEADLINE)).await?;
+    let moved = volume_moves::follow(client, node, DRAIN_DEADLINE, remedy).await;
+    if !was_draining {
+        client.undrain(&node.id).await?;
+    }
+    moved
 }
 
 /// A node that has left can return, but only with its data directory.

@@ -75,6 +75,7 @@ mod upgrade;
 mod users;
 pub mod values;
 mod volume;
+mod volume_moves;
 mod volume_status;
 mod wait;
 mod whatif;

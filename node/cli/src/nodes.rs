@@ -116,10 +116,13 @@ struct RemoveArgs {
 pub struct DrainArgs {
     /// Node name or ID prefix
     node: String,
-    /// Move the replicas of services now, as an update does, and evict the tasks that remain after this time
-    /// [default: nothing is moved]
+    /// Move services and volumes now, and evict the tasks that remain after this time. Waits for the volumes, and fails
+    /// if data stays on the node [default: nothing is moved]
     #[arg(long, value_name = "TIME", value_parser = values::duration)]
     deadline: Option<Duration>,
+    /// Do not wait for the volumes
+    #[arg(long)]
+    detach: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -212,8 +215,15 @@ pub(crate) async fn nodes(args: NodesArgs) -> Result<ExitCode, CliError> {
 pub(crate) async fn drain(args: DrainArgs) -> Result<ExitCode, CliError> {
     let client = args.connect.client()?;
     let drain = client.drain(&args.node, args.deadline).await?;
-    crate::volume_status::warn_of_drain(&client, &drain.node, args.deadline.is_some()).await;
-    print_drain(&drain, args.json)
+    print_drain(&drain, args.json)?;
+    match args.deadline.filter(|_| !args.detach) {
+        Some(deadline) => {
+            let remedy = "the node keeps draining, and the tasks of these volumes wait for `starling undrain`";
+            crate::volume_moves::follow(&client, &drain.node, deadline, remedy).await?;
+        }
+        None => crate::volume_moves::warn(&client, &drain.node, args.deadline.is_some()).await,
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 pub(crate) async fn undrain(args: UndrainArgs) -> Result<ExitCode, CliError> {

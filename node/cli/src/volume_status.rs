@@ -3,8 +3,8 @@
 use serde::Serialize;
 use serde_json::Value;
 use starling_api::{
-    Client, JobRequest, NodeRef, NodeState, VolumeCopyView, VolumeDetail, VolumeLeftover,
-    VolumeList, VolumeStatus,
+    Client, JobRequest, NodeState, VolumeCopyView, VolumeDetail, VolumeLeftover, VolumeList,
+    VolumeStatus,
 };
 
 use crate::error::CliError;
@@ -77,45 +77,6 @@ pub(crate) async fn deletion(
         "All data of {} will be deleted.",
         parts.join(", ")
     )))
-}
-
-/// Names the volumes that stay on a node that drains. It is only advice, so errors are ignored.
-pub(crate) async fn warn_of_drain(client: &Client, node: &NodeRef, has_deadline: bool) {
-    let all = client.volume_status().await.unwrap_or_default();
-    for volume in all.items.iter().filter(|volume| volume.node.id == node.id) {
-        if let Some(text) = drain_warning(volume, has_deadline) {
-            output::note(&output::plain(&text));
-        }
-    }
-}
-
-fn drain_warning(volume: &VolumeStatus, has_deadline: bool) -> Option<String> {
-    let (name, node) = (&volume.name, volume.node.label());
-    let by_hand =
-        format!("`starling volume copy {name} NODE --move` moves it once its tasks have stopped");
-    let (reason, remedy) = match &volume.last_error {
-        _ if !starling_spec::volumes::is_name(name) => (
-            "is a host path or an anonymous volume".to_owned(),
-            format!("after copying its data, run `starling volume adopt {name} NODE --force`"),
-        ),
-        _ if volume.wanted_copies == 0 => ("has no copy policy".to_owned(), by_hand),
-        _ if !volume.movable => (
-            "shares a job with a volume without copies, or its job names the node or writes to a host path".to_owned(),
-            by_hand,
-        ),
-        Some(error) => (
-            format!("is not being copied ({error})"),
-            format!("see `starling volume inspect {name}`"),
-        ),
-        None if has_deadline => return None,
-        None => (
-            "is not moved by this drain".to_owned(),
-            "--deadline moves it".to_owned(),
-        ),
-    };
-    Some(format!(
-        "warning: volume {name} {reason}, so its tasks cannot start while {node} is drained; {remedy}"
-    ))
 }
 
 /// Warns of `lost_after` in a cluster of two nodes.
@@ -321,28 +282,5 @@ mod tests {
             assert!(lines[1].contains(part), "{part}: {table}");
         }
         assert!(lines[2].contains("unreachable"), "{table}");
-    }
-
-    #[test]
-    fn a_drain_warns_of_each_volume_that_stays() {
-        let mut volume = failing();
-        assert!(
-            drain_warning(&volume, true)
-                .unwrap()
-                .contains("the cache is full")
-        );
-        volume.last_error = None;
-        assert_eq!(drain_warning(&volume, true), None);
-        assert!(
-            drain_warning(&volume, false)
-                .unwrap()
-                .contains("--deadline")
-        );
-        volume.wanted_copies = 0;
-        assert!(
-            drain_warning(&volume, true)
-                .unwrap()
-                .contains("no copy policy")
-        );
     }
 }

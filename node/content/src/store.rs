@@ -437,7 +437,8 @@ impl Store {
         fs::remove_file(path).map(|()| file)
     }
 
-    pub(crate) fn has_disk_space(&self, bytes: u64) -> bool {
+    /// Whether the store's disk has that many bytes free, beyond the node's reserve.
+    pub fn has_disk_space(&self, bytes: u64) -> bool {
         let left = (self.shared.left)(&self.shared.dir);
         left.is_ok_and(|left| left.saturating_sub(DISK_RESERVE) >= bytes)
     }

@@ -171,6 +171,8 @@ pub enum VolumeEffect {
         to: Vec<NodeId>,
         /// Commands to run first.
         before: Vec<Inside>,
+        /// The limits that apply.
+        kind: starling_wire::volume_copies::CopyKind,
     },
     /// Abort the copy that includes this volume. Its answers still follow.
     CancelCopy {

@@ -3,6 +3,7 @@
 
 pub(crate) mod copies;
 pub(crate) mod data;
+mod default_copies;
 pub(crate) mod groups;
 pub(crate) mod local_data;
 pub(crate) mod manager;
@@ -22,7 +23,7 @@ use crate::job::Job;
 use crate::table::{Row, Table};
 use crate::volumes::copies::VolumeCopies;
 use crate::volumes::data::{Fault, LocalVolume, LocalVolumes};
-use crate::volumes::groups::{Group, groups};
+use crate::volumes::groups::Group;
 use crate::volumes::quorum::Quorum;
 
 /// Maximum number of volumes in the table. Further volumes do not bind their tasks.
@@ -197,13 +198,21 @@ impl Volumes {
         self.reserved.get(volume).is_some_and(|until| *until > now)
     }
 
-    /// The copies of a volume's current data.
-    pub(crate) fn copies_of<'a>(
+    /// The copies of a volume's current data, including the default copy.
+    pub(crate) fn all_copies_of<'a>(
         &'a self,
         volume: &str,
     ) -> impl Iterator<Item = &'a VolumeCopy> + use<'a> {
         let homes = self.homes.get(volume).into_iter();
         homes.flat_map(|home| self.copies.of(&home.volume).filter(|copy| copy.is_of(home)))
+    }
+
+    /// The copies that a policy or a user has asked for. Only these can delay a task, or replace the data of the home.
+    pub(crate) fn copies_of<'a>(
+        &'a self,
+        volume: &str,
+    ) -> impl Iterator<Item = &'a VolumeCopy> + use<'a> {
+        self.all_copies_of(volume).filter(|copy| !copy.is_default)
     }
 
     /// The time of a volume's newest copy; zero if it has none.
@@ -228,12 +237,12 @@ impl Volumes {
 
     /// The groups of this node's volumes that are copied.
     pub(crate) fn groups(&self) -> Vec<Group> {
-        groups(self.local.usages.values(), |name| self.local.is_home(name))
+        self.arrange(self.local.hands_over)
     }
 
-    /// A volume of this node and those that are copied with it.
+    /// A volume of this node and those that its policy copies with it.
     pub(crate) fn group_of(&self, volume: &str) -> Vec<String> {
-        let mut groups = self.groups().into_iter().map(|group| group.volumes);
+        let mut groups = self.requested_groups().into_iter().map(|it| it.volumes);
         let group = groups.find(|names| names.iter().any(|name| name == volume));
         group.unwrap_or_else(|| vec![volume.to_owned()])
     }
@@ -304,11 +313,11 @@ impl Volumes {
             "`starling volume adopt {volume} {}`",
             self.get(volume)?.host
         );
-        let remedy = if self.copies_of(volume).next().is_none() {
+        let remedy = if self.all_copies_of(volume).next().is_none() {
             format!(
                 "no copy exists, so put the data back, repeat an interrupted import or restore, adopt a leftover that `starling volume ls` lists, or accept the loss with {adopt}"
             )
-        } else if fault == Fault::Replaced {
+        } else if fault == Fault::Replaced || self.copies_of(volume).next().is_none() {
             format!(
                 "restore a copy with `starling volume promote {volume}`, or keep this data with {adopt}"
             )
@@ -344,7 +353,7 @@ impl Volumes {
         let mut names = named.chain(local.map(|(name, _)| name));
         let name = names.find(|name| self.is_on_namesake(name, gossip))?;
         let host = &gossip.my_fixed().name;
-        let remedy = if self.copies_of(name).next().is_some() {
+        let remedy = if self.all_copies_of(name).next().is_some() {
             format!("restore a copy with `starling volume promote {name} {host}`")
         } else if local_data::is_local_data(name) {
             format!("start empty with `starling volume forget {name}`")

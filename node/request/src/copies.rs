@@ -2,7 +2,7 @@
 
 use starling_api::ApiError;
 use starling_sorted::SortedMap;
-use starling_spec::CopyPolicy;
+use starling_spec::{CopyPolicy, JobSpec};
 
 use crate::from_spec_error;
 
@@ -23,6 +23,14 @@ pub(crate) fn from_request(
     Ok((copies, any_keeps))
 }
 
+/// The copy policies of a job, including `copies=0`.
+pub(crate) fn policies(spec: &JobSpec) -> SortedMap<String, CopyPolicy> {
+    let mut policies = spec.volume_copies.clone();
+    let declined = spec.volumes_without_copies().iter();
+    policies.extend(declined.map(|name| (name.clone(), CopyPolicy::default())));
+    policies
+}
+
 /// Moves each copy policy to the first string of its volume, if there is one.
 pub(crate) fn into_request(
     copies: &mut SortedMap<String, CopyPolicy>,
@@ -35,7 +43,7 @@ pub(crate) fn into_request(
             .next()
             .and_then(|name| copies.remove(name))
         {
-            *volume = policy.join_all(volume, keeps);
+            *volume = policy.join_all(volume, keeps && policy.count > 0);
         }
     }
 }
@@ -114,6 +122,19 @@ mod tests {
     use starling_api::JobRequest;
 
     use super::super::{request_from_spec, spec_from_request};
+
+    #[test]
+    fn a_volume_can_decline_the_default_copy() {
+        let request = |volume: &str| JobRequest {
+            volumes: vec![volume.into()],
+            ..JobRequest::new(["true"])
+        };
+        let spec = spec_from_request(request("db:copies=0")).unwrap();
+        assert!(spec.volume_copies.is_empty());
+        assert_eq!(spec.volumes_without_copies(), ["db"]);
+        assert_eq!(request_from_spec(&spec).volumes, ["db:copies=0"]);
+        assert!(spec_from_request(request("db:copies=0,lost_after=1m")).is_err());
+    }
 
     #[test]
     fn the_backup_option_round_trips_beside_others() {

@@ -108,7 +108,7 @@ pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
     batch::put_batch(&spec.batch, &mut job);
     items::put_items(spec, &mut job);
     pipeline::put_pipeline(&spec.pipeline, &mut job);
-    let mut policies = spec.volume_copies.clone();
+    let mut policies = copies::policies(spec);
     copies::into_request(&mut policies, spec.writes_in_minority(), &mut job.volumes);
     copies::add_backup_options(spec.volumes_without_backup(), &mut job.volumes);
     (job.init_steps, job.sidecars) = group::into_request(spec, &mut policies);

@@ -60,6 +60,7 @@ pub fn spec_from_request(mut request: JobRequest) -> Result<JobSpec, ApiError> {
     request.inline_addresses();
     let mut spec = convert(request)?;
     spec.set_update_options(Some(options));
+    spec.separate_declined_copies();
     spec.check().map_err(from_spec_error)?;
     sizing::check_sleep(&spec)?;
     Ok(spec)

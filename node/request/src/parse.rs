@@ -65,12 +65,13 @@ pub(crate) fn restart(
 
 /// Whether a job is a service only because of `service`.
 pub(crate) fn ends_on_success(job: &JobRequest) -> Result<bool, ApiError> {
-    let restarts_always = job.restart == Some(RestartPolicy::Always);
     let problem = match job.service {
+        Some(_) if job.restart == Some(RestartPolicy::Always) => {
+            "a job with `restart = \"always\"` is a service in any case"
+        }
         Some(true) if job.schedule.is_some() => "a scheduled job is no service",
         Some(true) if job.keep_alive.is_some() => "a pool needs `restart = \"always\"`",
-        Some(false) if restarts_always => "a job with `restart = \"always\"` is a service",
-        service => return Ok(service == Some(true) && !restarts_always),
+        service => return Ok(service == Some(true)),
     };
     Err(ApiError::invalid("service", problem, "omit `service`"))
 }

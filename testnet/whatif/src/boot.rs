@@ -146,6 +146,7 @@ fn entries(cluster: &Cluster, volume: &SnapshotVolume) -> (VolumeHome, Vec<Volum
             term: 1,
             node: cluster.find(&copy.node)?,
             host: copy.node.clone(),
+            is_default: false,
             taken: Time::ZERO + SNAPSHOT_TIME.saturating_sub(Duration::from_millis(copy.age_ms)),
             parts: vec![VolumePart {
                 in_engine: is_in_engine(cluster, volume),

@@ -184,9 +184,13 @@ async fn dispatch(
             volume,
             parts,
             from,
+            kind,
         }) => {
             let copy = (volume, parts, from);
-            local.volume_transfers.receive_volume(copy, reply).await;
+            local
+                .volume_transfers
+                .receive_volume(copy, kind, reply)
+                .await;
         }
         PeerRequest::Content(ContentRequest::Archive(request)) => {
             local.volume_transfers.answer_archive(request, reply).await;

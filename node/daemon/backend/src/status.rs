@@ -149,6 +149,9 @@ impl Status for Cluster {
             warnings.retain(|text| own.problems.iter().all(|it| it.2 != *text));
         }
         let mut found = problems(&parts, &nodes.items, &jobs);
+        for (_, part) in &parts {
+            found.extend(part.unprotected_volumes(backups.is_some()));
+        }
         found.extend(backups.flatten());
         warnings.extend(self.local.read(crate::fleet::upgrade_problem).await?);
         found.extend(crate::secrets::problems(

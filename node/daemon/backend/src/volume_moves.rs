@@ -23,6 +23,8 @@ const RESERVATION_TTL: Duration = Duration::from_secs(60);
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum time for the new home to unpack the copy.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Maximum time for a cancelled default copy to end.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between checks for a completed handover.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -39,11 +41,7 @@ impl NodeService {
         if moves {
             self.reserve(&volume, Some(RESERVATION_TTL)).await?;
         }
-        let copy = Command::CopyVolume {
-            volume: volume.clone(),
-            to,
-        };
-        let begun = self.command(copy).await;
+        let begun = self.begin_copy(&volume, to).await;
         let transfer = self.volumes.transfer(&volume, to);
         let transfer = transfer.ok_or_else(|| ApiError::internal("the copy did not start"));
         let transfer = match begun.and(transfer) {
@@ -76,6 +74,24 @@ impl NodeService {
             let _ = reports.send(last).await;
         });
         Ok(ReceiverStream::new(progress).boxed())
+    }
+
+    /// Begins a copy. The request cancels a default copy in progress, and is repeated until that has ended.
+    async fn begin_copy(&self, volume: &str, to: NodeId) -> Result<(), ApiError> {
+        let is_copying = || {
+            let volume = volume.to_owned();
+            self.read(move |engine| engine.is_copying_by_default(&volume))
+        };
+        let deadline = Instant::now() + CANCEL_TIMEOUT;
+        loop {
+            let was_copying = is_copying().await?;
+            let volume = volume.to_owned();
+            let begun = self.command(Command::CopyVolume { volume, to }).await;
+            if begun.is_ok() || Instant::now() > deadline || !(was_copying || is_copying().await?) {
+                return begun.map(drop);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     async fn reserve(&self, volume: &str, span: Option<Duration>) -> Result<(), ApiError> {

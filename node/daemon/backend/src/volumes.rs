@@ -53,7 +53,7 @@ impl NodeService {
     ) -> Result<(), ApiError> {
         let name = volume.to_owned();
         let copies = self
-            .read(move |engine| volumes::copies(engine, &name))
+            .read(move |engine| volumes::requested_copies(engine, &name))
             .await?;
         if force || copies.is_empty() {
             return Ok(());

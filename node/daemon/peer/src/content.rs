@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_api::VolumeKind;
+use starling_wire::volume_copies::CopyKind;
 use starling_wire::{Digest, Epoch, JobId, NodeId, TaskId, VolumePart};
 
 /// Maximum time without data from a node that sends content.
@@ -32,6 +33,8 @@ pub enum ContentRequest {
         volume: String,
         parts: Vec<VolumePart>,
         from: NodeId,
+        #[serde(default, skip_serializing_if = "CopyKind::is_requested")]
+        kind: CopyKind,
     },
     /// Exports or imports a volume: `ArchiveProgress` items, each within a `Result`.
     Archive(ArchiveRequest),

@@ -574,6 +574,7 @@ mod tests {
                     size: 4096,
                 }],
                 from: NodeId([5; 32]),
+                kind: starling_wire::volume_copies::CopyKind::Requested,
             }),
             PeerRequest::Connect {
                 task,

@@ -47,6 +47,15 @@ pub struct NodeFindings {
     orphans: Vec<Orphan>,
     /// The problem of each member that the node refuses because of its version.
     outdated: SortedMap<NodeId, String>,
+    /// The node's volumes that lack their default copy.
+    uncopied: Vec<Uncopied>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Uncopied {
+    volume: String,
+    cause: String,
+    is_without_backup: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -94,8 +103,31 @@ fn unsigned(engine: &Engine, job: &Job) -> Option<String> {
 }
 
 impl NodeFindings {
+    /// The problems of the volumes that have neither a recent copy nor a backup.
+    pub fn unprotected_volumes(&self, has_backups: bool) -> impl Iterator<Item = Problem> {
+        let volumes = self.uncopied.iter();
+        let volumes = volumes.filter(move |it| !has_backups || it.is_without_backup);
+        volumes.map(|Uncopied { volume, cause, .. }| {
+            let text = format!(
+                "volume {volume} has neither a recent copy nor a backup: {cause}; \
+                 run `starling backup init`, or set `copies` on the volume, to 0 if its data may be lost"
+            );
+            Problem {
+                volume: Some(volume.clone()),
+                ..Problem::new(HealthLevel::Warning, text)
+            }
+        })
+    }
+
     pub fn of(engine: &Engine, with_declared: bool) -> Self {
         let (mut found, table) = (Self::default(), engine.declarations());
+        for status in engine.volume_status() {
+            found.uncopied.extend(status.risk.map(|cause| Uncopied {
+                volume: status.volume,
+                cause,
+                is_without_backup: status.is_without_backup,
+            }));
+        }
         let restricted = engine.roster().restricted_projects();
         let acting = engine
             .jobs()

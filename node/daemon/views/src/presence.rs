@@ -97,6 +97,9 @@ pub(crate) fn waits_for(engine: &Engine, job: &Job, index: u32, task: &Task) -> 
                         "; the failover is overdue, so if {name} is switched off, run `starling volume promote {volume}`"
                     )
                 }
+                None if copies.any(|it| is_live(&it.node)) => {
+                    format!("; if {name} is lost, run `starling volume promote {volume}`")
+                }
                 _ => String::new(),
             };
             let downtime = span(downtime);

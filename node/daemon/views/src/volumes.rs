@@ -27,9 +27,22 @@ pub fn all(engine: &Engine) -> Vec<VolumeView> {
 
 /// The copies of a volume's current data, the newest first.
 pub fn copies(engine: &Engine, volume: &str) -> Vec<VolumeCopyView> {
+    selected_copies(engine, volume, |_| true)
+}
+
+/// Like [`copies`], without the default copy.
+pub fn requested_copies(engine: &Engine, volume: &str) -> Vec<VolumeCopyView> {
+    selected_copies(engine, volume, |copy| !copy.is_default)
+}
+
+fn selected_copies(
+    engine: &Engine,
+    volume: &str,
+    is_selected: fn(&VolumeCopy) -> bool,
+) -> Vec<VolumeCopyView> {
     let home = engine.volumes().find(|home| home.volume == volume);
     let copies = engine.volume_copies().filter(|copy| copy.volume == volume);
-    let copies = copies.filter(|copy| home.is_some_and(|home| copy.is_of(home)));
+    let copies = copies.filter(|copy| is_selected(copy) && home.is_some_and(|it| copy.is_of(it)));
     let mut copies: Vec<_> = copies.map(|one| copy(engine, one)).collect();
     copies.order_by_key(|copy| std::cmp::Reverse(copy.taken_at_ms));
     copies

@@ -18,6 +18,7 @@ use starling_peer::content::ArchiveRequest;
 use starling_spawn::spawn_blocking;
 use starling_transfer::Label;
 use starling_views::volumes;
+use starling_wire::volume_copies::CopyKind;
 use starling_wire::{Digest, NodeId, codec};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -258,7 +259,9 @@ impl VolumeTransfers {
             .handle
             .read(move |engine| before_commands(engine, &name))
             .await?;
-        let captured = self.capture(std::slice::from_ref(&volume), &before).await;
+        let captured = self
+            .capture(std::slice::from_ref(&volume), &before, CopyKind::Requested)
+            .await;
         let captured = captured.map_err(|error| match error {
             CaptureError::NoData(_) => {
                 let text = format!("there is no volume `{volume}` on {}", self.me.label());
@@ -448,11 +451,13 @@ impl VolumeTransfers {
         replaced.map(|()| plan.archive)
     }
 
-    /// Whether another node has a copy of the volume that is not empty.
+    /// Whether another node has a requested copy of the volume that is not empty.
     async fn has_copy(&self, volume: &str) -> Result<bool, ApiError> {
         let volume = volume.to_owned();
         let has_copy = move |engine: &Engine| {
-            let copies = engine.volume_copies().filter(|copy| copy.volume == volume);
+            let copies = engine
+                .volume_copies()
+                .filter(|copy| copy.volume == volume && !copy.is_default);
             copies
                 .flat_map(|copy| &copy.parts)
                 .any(|part| part.size > EMPTY_ARCHIVE)

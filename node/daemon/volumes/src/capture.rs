@@ -13,6 +13,7 @@ use starling_content::{ContentError, Hold, Holes, IdleFiles, List, Pass, Snapsho
 use starling_engine::{Engine, Inside};
 use starling_exec::{FreezeError, VOLUME_ROOT};
 use starling_sorted::{Order as _, SortedSet};
+use starling_wire::volume_copies::CopyKind;
 use starling_wire::{Digest, Epoch, JobId, JobSpec, TaskId, VolumePart};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, timeout};
@@ -23,6 +24,8 @@ use super::{VolumeTransfers, workers};
 const BEFORE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum duration of a freeze.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The same for a copy that nobody has asked for. It leaves time for the thaw within a second.
+const SHORT_FREEZE_TIMEOUT: Duration = Duration::from_millis(700);
 /// Maximum number of passes before a freeze.
 const MAX_LIVE_PASSES: u32 = 4;
 /// A pass of this duration is short enough for a freeze.
@@ -51,6 +54,8 @@ pub(crate) enum CaptureError {
         FREEZE_TIMEOUT.as_secs()
     )]
     TooSlow,
+    #[error("its tasks would be frozen for more than a second")]
+    TooBusy,
     #[error("it changed while its tasks were frozen; stop other programs from writing to it")]
     Disturbed,
     #[error("cannot use a temporary file: {0}")]
@@ -101,6 +106,7 @@ type Captured = (PartId, Frozen);
 /// One capture in progress. Dropping it cancels the work on blocking threads.
 pub(crate) struct Capture<'a> {
     idle: IdleFiles,
+    kind: CopyKind,
     service: &'a VolumeTransfers,
     volumes: &'a [String],
     snapshots: Vec<(PartId, Snapshot)>,
@@ -122,8 +128,14 @@ impl VolumeTransfers {
         &self,
         volumes: &[String],
         before: &[Inside],
+        kind: CopyKind,
     ) -> Result<Vec<(String, Vec<(VolumePart, Hold)>)>, CaptureError> {
-        let (capture, parts) = self.freeze(volumes, before, IdleFiles::Stored).await?;
+        let (capture, parts) = match self.freeze(volumes, before, IdleFiles::Stored, kind).await {
+            Err(CaptureError::TooSlow) if !kind.is_requested() => {
+                return Err(CaptureError::TooBusy);
+            }
+            frozen => frozen?,
+        };
         let mut all: Vec<_> = volumes
             .iter()
             .map(|name| (name.clone(), Vec::new()))
@@ -148,6 +160,7 @@ impl VolumeTransfers {
         volumes: &'a [String],
         before: &[Inside],
         idle: IdleFiles,
+        kind: CopyKind,
     ) -> Result<(Capture<'a>, Vec<Captured>), CaptureError> {
         for inside in before {
             let executors = &self.executor;
@@ -158,6 +171,7 @@ impl VolumeTransfers {
         }
         let mut capture = Capture {
             idle,
+            kind,
             service: self,
             volumes,
             snapshots: Vec::new(),
@@ -178,6 +192,13 @@ impl VolumeTransfers {
 }
 
 impl Capture<'_> {
+    const fn max_freeze(&self) -> Duration {
+        match self.kind {
+            CopyKind::Requested => FREEZE_TIMEOUT,
+            CopyKind::Default | CopyKind::Move => SHORT_FREEZE_TIMEOUT,
+        }
+    }
+
     async fn find_parts(&mut self) -> Result<(), CaptureError> {
         let containers = self.service.executor.containers();
         for (volume, name) in self.volumes.iter().enumerate() {
@@ -227,7 +248,7 @@ impl Capture<'_> {
             }
             match self.last_pass().await {
                 Err(CaptureError::Disturbed | CaptureError::Freeze(FreezeError::Interrupted))
-                    if attempt < ATTEMPTS =>
+                    if attempt < ATTEMPTS && self.kind.is_requested() =>
                 {
                     attempt += 1
                 }
@@ -249,7 +270,7 @@ impl Capture<'_> {
                 return Ok(pass);
             }
             if passes > 1 && (!is_shrinking || passes == MAX_LIVE_PASSES) {
-                return (duration < FREEZE_TIMEOUT)
+                return (duration < self.max_freeze())
                     .then_some(pass)
                     .ok_or(CaptureError::TooSlow);
             }
@@ -287,7 +308,7 @@ impl Capture<'_> {
     ) -> Result<Vec<Captured>, CaptureError> {
         let volumes = self.volumes.join(",");
         let executors = &self.service.executor;
-        let mut frozen = executors.freeze(writers, FREEZE_TIMEOUT).await?;
+        let mut frozen = executors.freeze(writers, self.max_freeze()).await?;
         let read = self.read_all();
         tokio::pin!(read);
         let in_time = tokio::select! {

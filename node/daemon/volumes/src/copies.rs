@@ -13,6 +13,7 @@ use starling_net::CallReply;
 use starling_peer::content::ContentRequest;
 use starling_transfer::Label;
 use starling_transfer::fetch::next;
+use starling_wire::volume_copies::CopyKind;
 use starling_wire::{Digest, NodeId, VolumePart, codec};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -51,11 +52,14 @@ impl VolumeTransfers {
                 volumes,
                 to,
                 before,
+                kind,
             } => {
                 // Registered before a client can ask for the progress.
                 let transfers = to.into_iter().map(|to| (to, data.begin(&volumes, to)));
                 let transfers = transfers.collect();
-                starling_spawn::spawn(service.copy_volumes(volumes, transfers, before, events));
+                starling_spawn::spawn(
+                    service.copy_volumes(volumes, transfers, before, kind, events),
+                );
                 return;
             }
             VolumeEffect::CancelCopy { volume } => return data.cancel(&volume),
@@ -140,11 +144,17 @@ impl VolumeTransfers {
         volumes: Vec<String>,
         transfers: Vec<(NodeId, Progress)>,
         before: Vec<Inside>,
+        kind: CopyKind,
         events: mpsc::Sender<VolumeEvent>,
     ) {
         let cancelled = || "the copy was cancelled".to_owned();
+        let capture = async {
+            self.check_source_space(&volumes, kind).await?;
+            let captured = self.capture(&volumes, &before, kind).await;
+            captured.map_err(|error| error.to_string())
+        };
         let captured = tokio::select! {
-            captured = self.capture(&volumes, &before) => captured.map_err(|e| e.to_string()),
+            captured = capture => captured,
             _ = join_all(transfers.iter().map(|(_, transfer)| transfer.cancelled())) => Err(cancelled()),
         };
         let mut checks = Vec::new();
@@ -167,7 +177,7 @@ impl VolumeTransfers {
                 Ok(_) => tokio::select! {
                     biased;
                     () = transfer.cancelled() => Err(cancelled()),
-                    sent = self.send_parts(volumes.join(", "), to, all, &transfer) => sent,
+                    sent = self.send_parts(volumes.join(", "), to, all, kind, &transfer) => sent,
                 },
             };
             for volume in &volumes {
@@ -191,6 +201,7 @@ impl VolumeTransfers {
         volume: String,
         to: NodeId,
         parts: Vec<VolumePart>,
+        kind: CopyKind,
         transfer: &Progress,
     ) -> Result<(), String> {
         let from = self.handle.read(|engine| engine.gossip().me()).await;
@@ -198,6 +209,7 @@ impl VolumeTransfers {
             volume,
             parts,
             from: from.map_err(|error| error.to_string())?,
+            kind,
         };
         let failed = |error: starling_transfer::fetch::HolderError| error.to_string();
         let mut steps = self.contents.ask(to, request).await.map_err(failed)?;
@@ -216,6 +228,7 @@ impl VolumeTransfers {
     pub async fn receive_volume(
         &self,
         (volume, parts, from): (String, Vec<VolumePart>, NodeId),
+        kind: CopyKind,
         mut reply: CallReply,
     ) -> Option<()> {
         let names: Vec<Digest> = parts.iter().map(|part| part.content).collect();
@@ -226,7 +239,7 @@ impl VolumeTransfers {
             what: format!("a copy of volume {volume}"),
             from: Some(from),
         };
-        let fetched = async {
+        let fetch = async {
             let mut holds = Vec::new();
             for name in &names {
                 self.contents.fetch(*name, &label).await?;
@@ -237,6 +250,10 @@ impl VolumeTransfers {
             self.contents.settle().await?;
             Ok::<_, starling_transfer::FetchError>(holds)
         };
+        let fetched = async {
+            self.check_target_space(&volume, total, kind).await?;
+            fetch.await.map_err(|error| error.to_string())
+        };
         tokio::pin!(fetched);
         loop {
             let step = tokio::select! {
@@ -245,7 +262,7 @@ impl VolumeTransfers {
                         starling_spawn::spawn(hold_until_pinned(self.store().clone(), holds));
                         Step::Done
                     }
-                    Err(error) => Step::Failed(error.to_string()),
+                    Err(problem) => Step::Failed(problem),
                 },
                 () = sleep(PROGRESS_INTERVAL) => Step::Came(received(self.store(), &names), total),
             };

@@ -281,10 +281,18 @@ impl VolumeData {
 
     /// The approximate size of a volume in bytes, if it can be counted quickly.
     pub async fn size(&self, name: &str) -> Option<u64> {
+        self.count_bytes(name, COUNTED).await
+    }
+
+    /// Like [`Self::size`], for any number of files.
+    pub(crate) async fn exact_size(&self, name: &str) -> Option<u64> {
+        self.count_bytes(name, usize::MAX).await
+    }
+
+    async fn count_bytes(&self, name: &str, mut left: usize) -> Option<u64> {
         let engine_folder = self.executors.containers().volume_mountpoint(name).await;
         let directories = [self.directory(name), engine_folder.ok()?];
         let counted = starling_spawn::spawn_blocking(move || {
-            let mut left = COUNTED;
             let sizes = directories.into_iter().flatten();
             sizes.map(|directory| bytes_in(&directory, &mut left)).sum()
         });
@@ -390,8 +398,13 @@ async fn blocking<T: Send + 'static>(
 fn bytes_in(directory: &Path, left: &mut usize) -> Option<u64> {
     let mut open: Vec<PathBuf> = vec![directory.to_owned()];
     let mut bytes = 0;
-    while let Some(directory) = open.pop() {
-        for entry in fs::read_dir(&directory).ok()? {
+    while let Some(next) = open.pop() {
+        let entries = match fs::read_dir(&next) {
+            // A task has deleted it meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && next != directory => continue,
+            entries => entries.ok()?,
+        };
+        for entry in entries {
             let entry = entry.ok()?;
             *left = left.checked_sub(1)?;
             match entry.metadata() {

@@ -8,6 +8,7 @@ mod capture;
 mod copies;
 pub mod data;
 pub mod dirs;
+mod space;
 mod workers;
 
 use starling_api::NodeRef;

@@ -13,6 +13,7 @@ use crate::context::{Ctx, context};
 use crate::effect::Effects;
 use crate::job::Job;
 use crate::owner::Owner;
+use crate::volumes::groups::Group;
 use crate::volumes::manager::{Manager, OwnedJobs};
 
 /// The state of a volume on its home.
@@ -34,6 +35,10 @@ pub struct VolumeStatus {
     pub is_copied: bool,
     /// Whether its copy is overdue.
     pub is_overdue: bool,
+    /// Why it has no recent copy, if it has no policy either and the user has not declined the default copy.
+    pub risk: Option<String>,
+    /// Whether a job excludes it from backups.
+    pub is_without_backup: bool,
     /// Why the last copy, restore or move failed.
     pub error: Option<String>,
     /// Why no task can use it.
@@ -129,30 +134,52 @@ impl Engine {
 
     /// The volumes whose home this node is.
     pub fn volume_status(&self) -> Vec<VolumeStatus> {
-        let groups = self.volumes.groups();
+        let (usual, moving) = (self.volumes.arrange(false), self.volumes.arrange(true));
         let local = self.volumes.local.all.iter();
         let here = local.filter(|(_, volume)| volume.record.term.is_some());
         let status = here.map(|(name, volume)| {
-            let group = groups.iter().find(|group| group.volumes.contains(name));
+            let has_it = |group: &&Group| group.volumes.contains(name);
+            let (group, moving) = (usual.iter().find(has_it), moving.iter().find(has_it));
             let others = group.iter().flat_map(|group| &group.volumes);
-            let has_copies = self.volumes.copies_of(name).next().is_some();
+            let has_copies = self.volumes.all_copies_of(name).next().is_some();
+            let is_default = group.is_some_and(Group::is_default);
+            let current = moving.filter(|_| self.volumes.local.hands_over).or(group);
+            let error = current.map_or_else(
+                || volume.error.clone(),
+                |group| self.volumes.copy_problem(group, &self.gossip),
+            );
+            let risk = match (has_copies, volume.is_overdue) {
+                (_, true) => error
+                    .clone()
+                    .or_else(|| Some("no copy has completed in time".to_owned())),
+                (false, false) => error.clone(),
+                (true, false) => None,
+            };
+            let usages = self.volumes.local.usages.values();
             VolumeStatus {
                 volume: name.clone(),
                 group: others.filter(|other| *other != name).cloned().collect(),
                 wanted_copies: group.map_or(0, |group| group.count),
                 every: group.map(|group| group.every),
                 fails_over: group.is_some_and(|group| group.fails_over),
-                is_movable: group.is_some_and(|group| group.is_movable),
+                is_movable: moving.is_some_and(|group| group.is_movable),
                 is_copied: has_copies && volume.record.copied.is_some(),
-                is_overdue: group.is_some() && volume.is_overdue,
-                error: group.map_or_else(
-                    || volume.error.clone(),
-                    |g| self.volumes.copy_problem(g, &self.gossip),
-                ),
+                is_overdue: group.is_some() && !is_default && volume.is_overdue,
+                risk: risk.filter(|_| is_default),
+                is_without_backup: usages
+                    .flat_map(|it| &it.without_backup)
+                    .any(|it| it == name),
+                error,
                 unavailable: self.volumes.unavailable(name),
             }
         });
         status.collect()
+    }
+
+    /// Whether a copy of a volume is in progress that nobody has asked for. A user's copy cancels it.
+    pub fn is_copying_by_default(&self, volume: &str) -> bool {
+        let sending = self.volumes.copies.sending(volume);
+        sending.is_some_and(|it| !it.kind.is_requested())
     }
 
     /// All known volume copies.

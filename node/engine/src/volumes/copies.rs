@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::jobs::JobMessage;
-use starling_wire::volume_copies::MAX_COPIES_PER_MESSAGE;
+use starling_wire::volume_copies::{CopyKind, MAX_COPIES_PER_MESSAGE};
 use starling_wire::{NodeId, StaticHash, Time, VolumeCopy, VolumeHome, VolumePart};
 
 use crate::effect::Save;
@@ -59,6 +59,9 @@ pub(crate) struct Older {
 pub(crate) struct Sending {
     /// The volumes, and the terms of their home.
     pub(crate) terms: SortedMap<String, u32>,
+    pub(crate) kind: CopyKind,
+    /// The volumes whose copies nobody has asked for.
+    pub(crate) defaults: Vec<String>,
     /// Its start as a date, and in the engine's time.
     pub(crate) taken: Time,
     pub(crate) begun: Time,
@@ -97,6 +100,7 @@ impl Sending {
             .zip(self.terms.values())
             .map(|((volume, parts), term)| {
                 Ok(VolumeCopy {
+                    is_default: self.defaults.contains(&volume),
                     volume,
                     term: *term,
                     node,
@@ -347,6 +351,7 @@ mod tests {
             node: NodeId([node; 32]),
             host: String::new(),
             taken: Time(taken),
+            is_default: false,
             parts: vec![VolumePart {
                 in_engine: false,
                 content: Digest([node; 32]),

@@ -11,6 +11,7 @@ use starling_gossip::{Gossip, Member};
 use starling_placement::Constraint;
 use starling_placement::{Need, Resources};
 use starling_sorted::{SortedMap, SortedSet};
+use starling_wire::volume_copies::DEFAULT_INTERVAL_MS;
 use starling_wire::{CopyPolicy, JobSpec, Restart};
 
 /// How one job uses volumes.
@@ -38,6 +39,11 @@ pub(crate) struct Usage {
     runs_in_minority: bool,
     #[serde(rename = "r", skip_serializing_if = "Option::is_none")]
     restrictions: Option<Restrictions>,
+    /// The volumes that get no default copy.
+    #[serde(rename = "u", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) without_copies: Vec<String>,
+    #[serde(rename = "b", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) without_backup: Vec<String>,
 }
 
 impl Usage {
@@ -54,6 +60,12 @@ impl Usage {
         let mut constraints = spec.constraints.clone();
         constraints.retain(|constraint| !pinned || constraint.key != "name");
         let usage = Self {
+            // Each node has its own volume of that name.
+            without_copies: match spec.sharing.each_node {
+                true => volumes.iter().cloned().collect(),
+                false => spec.volumes_without_copies().to_vec(),
+            },
+            without_backup: spec.volumes_without_backup().to_vec(),
             volumes,
             policies: spec.volume_copies.clone(),
             constraints,
@@ -83,9 +95,12 @@ impl Usage {
         !self.policies.is_empty() && !self.pinned && !self.runs_in_minority
     }
 
-    /// Whether a job's usage matters after its tasks have ended. A one-off job without copies leaves no trace.
+    /// Whether a job's usage matters after its tasks have ended. A one-off job without copy options leaves no trace.
     pub(crate) fn is_lasting(spec: &JobSpec) -> bool {
-        !spec.volume_copies.is_empty() || spec.restart == Restart::Always || spec.run_of.is_some()
+        !spec.volume_copies.is_empty()
+            || !spec.volumes_without_copies().is_empty()
+            || spec.restart == Restart::Always
+            || spec.run_of.is_some()
     }
 }
 
@@ -94,6 +109,8 @@ impl Usage {
 pub(crate) struct Group {
     /// Sorted, and never empty.
     pub(crate) volumes: Vec<String>,
+    /// Those of them whose copies no policy asks for.
+    pub(crate) defaults: Vec<String>,
     pub(crate) count: u32,
     pub(crate) every: Duration,
     constraints: Vec<Constraint>,
@@ -111,6 +128,11 @@ pub(crate) struct Group {
 }
 
 impl Group {
+    /// Whether no policy applies to it.
+    pub(crate) const fn is_default(&self) -> bool {
+        self.defaults.len() == self.volumes.len()
+    }
+
     /// The need that a home of the group must meet.
     pub(crate) fn need(&self) -> Need<'_> {
         Demand::new(self.size)
@@ -127,69 +149,125 @@ impl Group {
     }
 }
 
-/// The groups of the volumes for which `is_here` holds.
-///
-/// A volume without a policy is copied only if its group fails over: the jobs could not start without it. Otherwise a
-/// large media volume would prevent the copies of the small database beside it.
-pub(crate) fn groups<'a>(
-    usages: impl Iterator<Item = &'a Usage>,
-    is_here: impl Fn(&str) -> bool,
-) -> Vec<Group> {
-    let mut sets: Vec<(SortedSet<&str>, Vec<&Usage>)> = Vec::new();
-    for usage in usages {
-        let names = usage.volumes.iter().map(String::as_str);
-        let mut names: SortedSet<&str> = names.filter(|name| is_here(name)).collect();
-        let mut members = vec![usage];
-        sets.retain_mut(|(others, usages)| {
-            let is_separate = names.is_disjoint(others);
-            if !is_separate {
-                names.append(others);
-                members.append(usages);
-            }
-            is_separate
-        });
-        sets.push((names, members));
-    }
-    let groups = sets.iter().map(|(names, usages)| group(names, usages));
-    groups.flatten().collect()
+/// Volumes that jobs share, also through several jobs.
+#[derive(Debug, Default)]
+pub(crate) struct SharedVolumes<'a> {
+    pub(crate) names: SortedSet<&'a str>,
+    /// By the key of [`Usage::of`].
+    pub(crate) usages: SortedMap<&'a str, &'a Usage>,
 }
 
-fn group(names: &SortedSet<&str>, usages: &[&Usage]) -> Option<Group> {
-    let policies = usages.iter().flat_map(|usage| &usage.policies);
-    // A former home may learn of a failover one volume at a time. The rest of the group keeps needing its lease, also
-    // if the volume with the policy went first. Otherwise their stale data would pass for the current one.
-    let policies: Vec<_> = policies
-        .filter(|(name, policy)| names.contains(name.as_str()) || policy.lost_after_ms.is_some())
-        .collect();
-    let fails_over = policies.iter().any(|(_, p)| p.lost_after_ms.is_some());
-    let is_copied = |name: &&&str| fails_over || policies.iter().any(|(other, _)| other == *name);
-    let volumes = names.iter().filter(is_copied);
-    let volumes: Vec<String> = volumes.map(|name| (*name).to_owned()).collect();
-    if volumes.is_empty() {
-        return None;
+impl<'a> SharedVolumes<'a> {
+    /// Partitions the used volumes for which `is_here` holds.
+    pub(crate) fn all(
+        usages: &'a SortedMap<String, Usage>,
+        is_here: impl Fn(&str) -> bool,
+    ) -> Vec<Self> {
+        let mut sets: Vec<Self> = Vec::new();
+        for (key, usage) in usages {
+            let names = usage.volumes.iter().map(String::as_str);
+            let mut set = Self {
+                names: names.filter(|name| is_here(name)).collect(),
+                usages: [(key.as_str(), usage)].into(),
+            };
+            let overlaps = |other: &mut Self| !other.names.is_disjoint(&set.names);
+            for other in Vec::from_iter(sets.extract_if(.., overlaps)) {
+                set.names.extend(other.names);
+                set.usages.extend(other.usages);
+            }
+            sets.push(set);
+        }
+        sets
     }
-    let copying = usages.iter().filter(|usage| !usage.policies.is_empty());
-    Some(Group {
-        count: policies.iter().map(|(_, policy)| policy.count).max()?,
-        every: Duration::from_millis(policies.iter().map(|(_, p)| p.every_ms).min()?),
-        size: copying
-            .clone()
-            .filter_map(|it| it.size)
-            .fold(Resources::default(), |most, it| most.plus(&it.minus(&most))),
-        restrictions: copying
-            .clone()
-            .filter_map(|it| it.restrictions.clone())
-            .collect(),
-        constraints: copying.flat_map(|u| u.constraints.clone()).collect(),
-        is_movable: volumes.len() == names.len()
-            && usages
-                .iter()
-                .all(|usage| !usage.pinned && !usage.has_state_path),
-        lease: usages.iter().filter_map(|it| it.lease()).min(),
-        is_exclusive: usages.iter().any(|it| it.is_exclusive()),
-        fails_over,
+
+    /// Whether all jobs could follow the volumes to another node.
+    pub(crate) fn can_follow(&self) -> bool {
+        let mut usages = self.usages.values();
+        usages.all(|usage| !usage.pinned && !usage.has_state_path)
+    }
+
+    pub(crate) fn declines_copy(&self, name: &str) -> bool {
+        let mut declined = self.usages.values().flat_map(|it| &it.without_copies);
+        declined.any(|other| other == name)
+    }
+
+    /// The volumes that policies ask copies of.
+    ///
+    /// A volume without a policy is among them only if the group fails over: the jobs could not start without it.
+    /// Otherwise a large media volume would prevent the copies of the small database beside it.
+    pub(crate) fn requested(&self) -> Option<Group> {
+        let (names, usages) = (&self.names, || self.usages.values().copied());
+        let policies = usages().flat_map(|usage| &usage.policies);
+        // A former home may learn of a failover one volume at a time. The rest of the group keeps needing its lease, also
+        // if the volume with the policy went first. Otherwise their stale data would pass for the current one.
+        let policies: Vec<_> = policies
+            .filter(|(name, policy)| {
+                names.contains(name.as_str()) || policy.lost_after_ms.is_some()
+            })
+            .collect();
+        let fails_over = policies.iter().any(|(_, p)| p.lost_after_ms.is_some());
+        let is_copied =
+            |name: &&&str| fails_over || policies.iter().any(|(other, _)| other == *name);
+        let volumes = names.iter().filter(is_copied);
+        let volumes: Vec<String> = volumes.map(|name| (*name).to_owned()).collect();
+        if volumes.is_empty() {
+            return None;
+        }
+        let copying = usages().filter(|usage| !usage.policies.is_empty());
+        Some(Group {
+            defaults: Vec::new(),
+            count: policies.iter().map(|(_, policy)| policy.count).max()?,
+            every: Duration::from_millis(policies.iter().map(|(_, p)| p.every_ms).min()?),
+            is_movable: volumes.len() == names.len() && self.can_follow(),
+            lease: usages().filter_map(Usage::lease).min(),
+            is_exclusive: usages().any(Usage::is_exclusive),
+            fails_over,
+            ..default_group(volumes, copying)
+        })
+    }
+
+    /// A group of some of the volumes, with the default copy.
+    pub(crate) fn by_default(&self, volumes: Vec<String>) -> Group {
+        default_group(volumes, self.usages.values().copied())
+    }
+
+    /// All volumes as one group that a drain moves. `requested` has the policy for those that are not in `defaults`.
+    pub(crate) fn for_move(&self, requested: Option<Group>, defaults: Vec<String>) -> Group {
+        let whole = self.by_default(self.names.iter().map(|it| (*it).to_owned()).collect());
+        let policy = requested.unwrap_or_else(|| whole.clone());
+        Group {
+            defaults,
+            count: policy.count,
+            every: policy.every,
+            is_exclusive: policy.is_exclusive,
+            is_movable: true,
+            ..whole
+        }
+    }
+}
+
+/// The group with the default copy, for nodes that could run these jobs.
+fn default_group<'a>(volumes: Vec<String>, usages: impl Iterator<Item = &'a Usage>) -> Group {
+    let mut group = Group {
+        defaults: volumes.clone(),
         volumes,
-    })
+        count: 1,
+        every: Duration::from_millis(DEFAULT_INTERVAL_MS),
+        constraints: Vec::new(),
+        restrictions: Vec::new(),
+        size: Resources::default(),
+        is_movable: false,
+        fails_over: false,
+        lease: None,
+        is_exclusive: false,
+    };
+    for usage in usages {
+        let size = usage.size.unwrap_or_default();
+        group.size = group.size.plus(&size.minus(&group.size));
+        group.constraints.extend(usage.constraints.iter().cloned());
+        group.restrictions.extend(usage.restrictions.clone());
+    }
+    group
 }
 
 #[cfg(test)]
@@ -207,6 +285,13 @@ mod tests {
         Usage::of(&spec).1
     }
 
+    fn groups(usages: &[Usage], is_here: fn(&str) -> bool) -> Vec<Group> {
+        let keys = (0..).map(|at: u32| at.to_string());
+        let usages = keys.zip(usages.iter().cloned()).collect();
+        let sets = SharedVolumes::all(&usages, is_here);
+        sets.iter().filter_map(SharedVolumes::requested).collect()
+    }
+
     #[test]
     fn jobs_that_share_a_volume_make_one_group_with_the_strictest_policy() {
         let usages = [
@@ -216,7 +301,7 @@ mod tests {
             usage(&["bb", "cc"]),
             usage(&["ff"]),
         ];
-        let groups = groups(usages.iter(), |name| name != "dd");
+        let groups = groups(&usages, |name| name != "dd");
         assert_eq!(groups.len(), 2, "{groups:?}");
         assert_eq!(groups[0].volumes, ["ee"]);
         assert_eq!(groups[1].volumes, ["aa", "bb", "cc"]);
@@ -225,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_volume_without_a_policy_is_copied_only_for_a_failover() {
-        let of = |volumes: &[&str]| groups([usage(volumes)].iter(), |_| true).remove(0);
+        let of = |volumes: &[&str]| groups(&[usage(volumes)], |_| true).remove(0);
         let backup = of(&["db:copies=1", "media"]);
         assert!(backup.volumes == ["db"] && !backup.is_movable);
         let failover = of(&["db:lost_after=1m", "media"]);

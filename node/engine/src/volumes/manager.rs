@@ -155,6 +155,7 @@ impl Manager<'_> {
             self.copy_group(group, &users);
             self.watch_lateness(group);
         }
+        self.remove_declined_copies(&groups);
         self.continue_handovers();
         let has_copies = !groups.is_empty() || !self.volumes.copies.is_empty();
         if has_copies {
@@ -304,7 +305,10 @@ impl Manager<'_> {
         match (span, self.host.user_of(&volume)) {
             (None, _) => self.volumes.release(&volume),
             (Some(_), Some(task)) => return Err(CommandError::VolumeUsed { volume, task }),
-            (Some(span), None) => self.volumes.reserve(volume, self.now, span),
+            (Some(span), None) => {
+                self.cancel_default_copy(&volume);
+                self.volumes.reserve(volume, self.now, span);
+            }
         }
         Ok(Reply::Done)
     }

@@ -13,6 +13,9 @@ use crate::demand::least_need_of;
 use crate::members::disk_hangs;
 use crate::trust::could_run;
 
+/// Why a drain cannot move a group.
+pub(crate) const NO_HOME: &str = "no other node is reachable and could run its jobs";
+
 /// The eligible nodes among `members`, in tiers.
 pub(crate) fn tiers<'a>(
     purpose: Purpose,
@@ -96,7 +99,7 @@ impl Volumes {
         let mut holders: SortedMap<NodeId, (usize, Time)> = SortedMap::new();
         for home in lost {
             self.copies.newest(home, is_live)?;
-            let copies = self.copies_of(&home.volume);
+            let copies = self.all_copies_of(&home.volume);
             for copy in copies.filter(|copy| is_live(&copy.node)) {
                 let (count, taken) = holders.entry(copy.node).or_insert((0, copy.taken));
                 (*count, *taken) = (*count + 1, copy.taken.min(*taken));

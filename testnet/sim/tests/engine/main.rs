@@ -9,6 +9,7 @@ mod bounds;
 mod chaos;
 mod common;
 mod declared;
+mod default_copies;
 mod dishonest;
 mod edges;
 mod estimates;

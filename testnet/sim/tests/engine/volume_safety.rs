@@ -12,7 +12,7 @@ use crate::volume_copies::{event_details, running, service, world};
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A service with these volumes, written as in a job file.
-fn job(name: &str, volumes: &[&str]) -> JobSpec {
+pub(crate) fn job(name: &str, volumes: &[&str]) -> JobSpec {
     let mut spec = service(SECOND, None);
     spec.name = name.to_owned();
     (spec.volumes, spec.volume_copies) = Default::default();
@@ -25,19 +25,19 @@ fn job(name: &str, volumes: &[&str]) -> JobSpec {
 }
 
 /// Waits until a job runs, and returns its node.
-fn host_of(world: &mut World, job: JobId) -> NodeId {
+pub(crate) fn host_of(world: &mut World, job: JobId) -> NodeId {
     let runs = world.run_until(60 * SECOND, |world| running(world, job).len() == 1);
     assert!(runs, "it waits for {}", waits(world, job));
     running(world, job)[0]
 }
 
-fn waits(world: &World, job: JobId) -> String {
+pub(crate) fn waits(world: &World, job: JobId) -> String {
     let waits = acting_job(world, job).and_then(|job| job.waits.as_ref());
     waits.map(|(_, text)| text.clone()).unwrap_or_default()
 }
 
 /// Runs a job for 25 seconds. Returns it, its node and the other nodes.
-fn start(world: &mut World, spec: JobSpec) -> (JobId, NodeId, Vec<NodeId>) {
+pub(crate) fn start(world: &mut World, spec: JobSpec) -> (JobId, NodeId, Vec<NodeId>) {
     let job = world.submit(world.nodes()[0], spec).unwrap();
     let home = host_of(world, job);
     world.run_for(25 * SECOND);
@@ -45,20 +45,24 @@ fn start(world: &mut World, spec: JobSpec) -> (JobId, NodeId, Vec<NodeId>) {
     (job, home, others.collect())
 }
 
-fn ask(world: &mut World, node: NodeId, command: Command) -> Result<Reply, CommandError> {
+pub(crate) fn ask(
+    world: &mut World,
+    node: NodeId,
+    command: Command,
+) -> Result<Reply, CommandError> {
     let request = world.command(node, command);
     assert!(world.run_until(20 * SECOND, |world| world.replies.contains_key(&request)));
     world.replies[&request].clone()
 }
 
-fn stop(world: &mut World, job: JobId) {
+pub(crate) fn stop(world: &mut World, job: JobId) {
     let actor = acting_job(world, job).unwrap().actor;
     ask(world, actor, Command::Stop(Target::Job(job))).unwrap();
     assert!(world.run_until(20 * SECOND, |world| running(world, job).is_empty()));
 }
 
 /// The holders of a volume's copies, with the last write in each.
-fn copies(world: &World, seen_by: NodeId, volume: &str) -> Vec<(NodeId, Option<Time>)> {
+pub(crate) fn copies(world: &World, seen_by: NodeId, volume: &str) -> Vec<(NodeId, Option<Time>)> {
     let engine = world.engine(seen_by).unwrap();
     let copies = engine.volume_copies().filter(|copy| copy.volume == volume);
     let content = copies.map(|copy| {
@@ -68,15 +72,15 @@ fn copies(world: &World, seen_by: NodeId, volume: &str) -> Vec<(NodeId, Option<T
     content.collect()
 }
 
-fn found(world: &World, node: NodeId, volume: &str) -> Time {
+pub(crate) fn found(world: &World, node: NodeId, volume: &str) -> Time {
     world.machines[&node].volumes.found[volume]
 }
 
-fn written(world: &World, node: NodeId, volume: &str) -> Time {
+pub(crate) fn written(world: &World, node: NodeId, volume: &str) -> Time {
     world.machines[&node].volumes.written[volume]
 }
 
-fn set_dir(world: &mut World, node: NodeId, volume: &str, dir: Option<VolumeDir>) {
+pub(crate) fn set_dir(world: &mut World, node: NodeId, volume: &str, dir: Option<VolumeDir>) {
     let disk = &mut world.machines.get_mut(&node).unwrap().volumes.disk;
     disk.remove(volume);
     disk.extend(dir.map(|dir| (volume.to_owned(), dir)));

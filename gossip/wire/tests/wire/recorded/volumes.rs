@@ -42,6 +42,7 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         node: node(5),
         host: "nas".into(),
         taken: Time(1_700_000_000_000_000),
+        is_default: false,
         parts: vec![VolumePart {
             in_engine: true,
             content: Digest([6; 32]),

@@ -160,3 +160,101 @@ async fn containers_observe_the_same_as_under_docker_compose() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
     runtime.end(world).await;
 }
+
+/// Appends its version to a file in each kind of mount, the named volume last.
+const WRITER: &str = "services:
+  db:
+    image: IMAGE
+    pull_policy: never
+    init: true
+    environment: {VERSION: vVERSION_NUMBER}
+    command: [sh, -c, 'for dir in anonymous bound named; do echo $$VERSION >>/$$dir/log; done; sleep 1000']
+    volumes: ['data:/named', './bound:/bound', /anonymous]
+volumes:
+  data:
+";
+
+#[derive(Clone, Copy, Debug)]
+enum Change {
+    /// Applies the file with this version.
+    Up(u32),
+    Restart,
+    Down,
+}
+
+/// The files of the named volume, the bind mount and the anonymous volume after each start.
+async fn lifecycle(directory: &Path, image: &str, run: impl AsyncFn(Change)) -> Vec<[String; 3]> {
+    std::fs::create_dir_all(directory).unwrap();
+    let project = directory.file_name().unwrap().to_str().unwrap();
+    let filter = format!("label=com.docker.compose.project={project}");
+    let mut seen = Vec::new();
+    for change in [
+        Change::Up(1),
+        Change::Up(2),
+        Change::Restart,
+        Change::Down,
+        Change::Up(2),
+        Change::Down,
+    ] {
+        if let Change::Up(version) = change {
+            let text = WRITER.replace("IMAGE", image);
+            let text = text.replace("VERSION_NUMBER", &version.to_string());
+            std::fs::write(directory.join("compose.yaml"), text).unwrap();
+        }
+        run(change).await;
+        if matches!(change, Change::Down) {
+            continue;
+        }
+        let files = until("the new container has written", SOON, async || {
+            let container = docker(&["ps", "--quiet", "--filter", &filter])?;
+            let read = |dir| docker(&["exec", container.trim(), "cat", &format!("/{dir}/log")]);
+            let named = read("named")?;
+            match named.lines().count() > seen.len() {
+                true => Ok([named, read("bound")?, read("anonymous")?]),
+                false => Err(format!("{change:?}: {named}")),
+            }
+        });
+        let files = files.await;
+        seen.push(files);
+    }
+    docker(&["volume", "rm", &format!("{project}_data")]).ok();
+    seen
+}
+
+#[tokio::test]
+#[ignore = "long: needs Docker Compose"]
+async fn data_outlasts_an_update_a_restart_and_down_as_under_docker_compose() {
+    let Some(runtime) = Runtime::get().filter(|_| has_programs(&["docker-compose"])) else {
+        return;
+    };
+    let world = World::of(1).await;
+    let [theirs, ours] =
+        ["theirs", "ours"].map(|name| world.root().join(format!("{name}{}", std::process::id())));
+    let mut expected = lifecycle(&theirs, &runtime.image, async |change| {
+        let args: &[&str] = match change {
+            Change::Up(_) => &["up", "--detach"],
+            Change::Restart => &["restart"],
+            Change::Down => &["down"],
+        };
+        compose(&theirs, args);
+    })
+    .await;
+    let seen = lifecycle(&ours, &runtime.image, async |change| {
+        let args: &[&str] = match change {
+            Change::Up(_) => &["apply"],
+            Change::Restart => &["restart", "db"],
+            Change::Down => &["down"],
+        };
+        let mut command = starling(args);
+        command.current_dir(&ours);
+        command.env("STARLING_DATA_DIR", &world.member(0).dir);
+        finish(start(&mut command)).await.ok();
+    })
+    .await;
+    // The documented difference: Compose does not reattach an anonymous volume after `down`.
+    let [named, _, anonymous] = expected.last_mut().unwrap();
+    assert_eq!(anonymous, "v2\n");
+    anonymous.clone_from(named);
+    assert_eq!(seen, expected);
+    runtime.end(world).await;
+}

@@ -6,6 +6,7 @@ use std::time::Duration;
 use starling_api::{ApiError, ItemStream, VolumeArchive, VolumeKind, codes};
 use starling_content::{ContentError, IdleFiles};
 use starling_peer::backup::{Filling, Piece};
+use starling_wire::volume_copies::CopyKind;
 use starling_wire::volumes::is_name;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -80,7 +81,9 @@ impl VolumeTransfers {
         } else {
             IdleFiles::InPlace
         };
-        let (_capture, parts) = self.freeze(&volumes, &before, idle).await?;
+        let (_capture, parts) = self
+            .freeze(&volumes, &before, idle, CopyKind::Requested)
+            .await?;
         let send = |piece| async move {
             to.send(Ok(piece))
                 .await

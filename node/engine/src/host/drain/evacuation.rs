@@ -152,7 +152,7 @@ impl Host {
             // The replacement starts only after the volumes have moved, which needs the task to have ended.
             let is_free = |node| is_free(&need_of(&spec), &node);
             let moves = !self.is_leaving()
-                && self.can_release_volumes(&spec)
+                && self.can_release_volumes(&spec, ctx)
                 && destinations(&spec, ctx.me, ctx).any(is_free);
             return match (moves, &spec.sharing.set) {
                 (false, _) => Action::Keep,
@@ -171,14 +171,17 @@ impl Host {
     }
 
     /// Whether a job's volumes have copies, and no task that runs until the deadline holds them here.
-    fn can_release_volumes(&self, spec: &JobSpec) -> bool {
+    fn can_release_volumes(&self, spec: &JobSpec, ctx: &Ctx<'_>) -> bool {
         let shares = |other: &JobSpec| {
             let mut names = other.named_volumes();
             names.any(|name| spec.binding_volumes().any(|own| own == name))
         };
         let is_copied = |other: &JobSpec| {
             let mut names = other.binding_volumes().peekable();
-            names.peek().is_some() && names.all(|name| other.volume_copies.contains_key(name))
+            names.peek().is_some()
+                && names.all(|name| {
+                    other.volume_copies.contains_key(name) || ctx.volumes.is_ready_to_move(name)
+                })
         };
         let open = (&self.held)
             .into_iter()

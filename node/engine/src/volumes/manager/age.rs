@@ -107,7 +107,7 @@ impl Manager<'_> {
             .filter(|it| self.ctx.is_alive(&it.node))
             .map(|it| it.taken)
             .max();
-        let mut groups = self.volumes.groups().into_iter();
+        let mut groups = self.volumes.requested_groups().into_iter();
         let fails_over =
             groups.any(|it| it.fails_over && it.volumes.iter().any(|other| other == name));
         reachable == Some(self.volumes.newest_taken(name))

@@ -83,7 +83,11 @@ impl Manager<'_> {
             });
             drop(specs);
             let is_copied = self.volumes.quorum.grants.contains_key(&home.volume)
-                || self.volumes.copies.origin(home).is_some();
+                || self
+                    .volumes
+                    .copies
+                    .origin(home)
+                    .is_some_and(|it| !it.is_default);
             self.update(&home.volume, |volume| {
                 let term = is_home.then_some(home.term);
                 let before = std::mem::replace(&mut volume.record.term, term);
@@ -240,8 +244,8 @@ impl Manager<'_> {
             return Gate::Wait;
         }
         let sending = self.volumes.copies.sending_mut(name);
-        if sending.is_some_and(|sending| sending.is_capturing()) {
-            if now.since(since) < CAPTURE_TIMEOUT {
+        if let Some(sending) = sending.filter(|sending| sending.is_capturing()) {
+            if sending.kind.is_requested() && now.since(since) < CAPTURE_TIMEOUT {
                 return Gate::Wait;
             }
             self.cancel_copy(name, "a task started during the copy");

@@ -7,6 +7,7 @@ use starling_gossip::Gossip;
 use starling_placement::Resources;
 use starling_placement::select::Purpose;
 use starling_sorted::{Order as _, SortedMap, SortedSet};
+use starling_wire::volume_copies::CopyKind;
 use starling_wire::{NodeId, StaticHash, Time, VolumeCopy, VolumePart};
 
 use super::{Manager, RETRY_DELAY};
@@ -27,10 +28,12 @@ const FINAL_COPY_DELAY: Duration = Duration::from_secs(2);
 const STARTUP_DELAY: Duration = Duration::from_secs(10);
 /// A copy is overdue when it is late by its interval, and by at least this.
 const MIN_OVERDUE_DELAY: Duration = Duration::from_secs(20);
+/// Delay after a failed default copy. Each attempt may freeze the tasks.
+const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(300);
 
 impl Volumes {
     pub(crate) fn final_copies_pending(&self, gossip: &Gossip, now: Time) -> bool {
-        self.groups().iter().any(|group| {
+        self.requested_groups().iter().any(|group| {
             let is_sending = self.copies.sending(&group.volumes[0]).is_some();
             let volumes = || self.members(group);
             let is_wanted = volumes().any(|volume| volume.record.copied.is_none());
@@ -42,16 +45,63 @@ impl Volumes {
     }
 
     /// The nodes with copies of a group, and the time of each node's oldest one; zero if a volume is missing there.
-    pub(super) fn holders(&self, volumes: &[String]) -> SortedMap<NodeId, Time> {
-        let copies = volumes.iter().flat_map(|name| self.copies_of(name));
+    pub(crate) fn holders(&self, group: &Group) -> SortedMap<NodeId, Time> {
+        let copies_of = |name: &String| {
+            let is_default = group.defaults.contains(name);
+            let copies = self.all_copies_of(name);
+            copies.filter(move |copy| copy.is_default == is_default)
+        };
         let oldest = |node: NodeId| {
-            let taken = volumes.iter().map(|name| {
-                let mut copies = self.copies_of(name);
-                copies.find(|copy| copy.node == node).map(|copy| copy.taken)
+            let taken = group.volumes.iter().map(|name| {
+                let copy = copies_of(name).find(|copy| copy.node == node);
+                copy.map(|copy| copy.taken)
             });
             (node, taken.min().flatten().unwrap_or_default())
         };
+        let copies = group.volumes.iter().flat_map(copies_of);
         copies.map(|copy| oldest(copy.node)).collect()
+    }
+
+    /// Whether a copy is younger than the group's interval.
+    pub(crate) fn is_recent(&self, group: &Group, taken: Time, gossip: &Gossip, now: Time) -> bool {
+        let date = gossip.date_at(now);
+        match taken > date {
+            true => self
+                .copy_age(group, now)
+                .is_some_and(|age| age < group.every),
+            false => taken > Time::ZERO && date.since(taken) < group.every,
+        }
+    }
+
+    /// Whether a copy needs no successor: it is recent, or has all writes if no task runs.
+    pub(crate) fn is_up_to_date(
+        &self,
+        group: &Group,
+        taken: Time,
+        is_final: bool,
+        gossip: &Gossip,
+        now: Time,
+    ) -> bool {
+        let is_recent = self.is_recent(group, taken, gossip, now);
+        self.members(group).all(|volume| {
+            let has_all = volume.record.copied.is_some_and(|copied| taken >= copied);
+            !volume.is_urgent && if is_final { has_all } else { is_recent }
+        })
+    }
+
+    /// Whether a copy to this node has failed recently. The first final copy is attempted regardless.
+    pub(crate) fn has_failed_at(
+        &self,
+        group: &Group,
+        node: &NodeId,
+        is_final: bool,
+        now: Time,
+    ) -> bool {
+        self.members(group).any(|volume| {
+            let is_first_final = is_final && volume.record.copied.is_none() && !volume.final_failed;
+            let retry = volume.failed_holders.get(node);
+            !is_first_final && retry.is_some_and(|retry| now < *retry)
+        })
     }
 
     /// The nodes that are to get a new copy of a group; none if no copy is due. Also returns whether no holder is omitted.
@@ -62,20 +112,13 @@ impl Volumes {
         gossip: &Gossip,
         now: Time,
     ) -> (SortedSet<NodeId>, bool) {
-        let date = gossip.date_at(now);
-        let is_recent = |taken: Time| match taken > date {
-            true => self
-                .copy_age(group, now)
-                .is_some_and(|age| age < group.every),
-            false => taken > Time::ZERO && date.since(taken) < group.every,
-        };
-        let is_current = |taken: Time| {
-            self.members(group).all(|volume| {
-                let has_all = volume.record.copied.is_some_and(|copied| taken >= copied);
-                !volume.is_urgent && if is_final { has_all } else { is_recent(taken) }
-            })
-        };
-        let (holders, hands_over) = (self.holders(&group.volumes), self.local.hands_over);
+        if group.is_default() {
+            let to = self.default_target(group, is_final, gossip, now);
+            return (to.into_iter().collect(), true);
+        }
+        let is_recent = |taken| self.is_recent(group, taken, gossip, now);
+        let is_current = |taken| self.is_up_to_date(group, taken, is_final, gossip, now);
+        let (holders, hands_over) = (self.holders(group), self.local.hands_over);
         let mut tiers = nodes::tiers(
             Purpose::Copy,
             group.need(),
@@ -116,16 +159,7 @@ impl Volumes {
         to.truncate((group.count as usize).saturating_sub(awaited.count()));
         let count = to.len();
         to.retain(|node| {
-            let has_failed = self.members(group).any(|volume| {
-                let is_first_final =
-                    is_final && volume.record.copied.is_none() && !volume.final_failed;
-                !is_first_final
-                    && volume
-                        .failed_holders
-                        .get(node)
-                        .is_some_and(|retry| now < *retry)
-            });
-            !has_failed
+            !self.has_failed_at(group, node, is_final, now)
                 && !group.volumes.iter().any(|name| {
                     self.quorum.awaits(name, node) || self.forks(name).any(|it| it.node == *node)
                 })
@@ -160,6 +194,11 @@ impl Volumes {
 
     /// Why a group has no current copies, if that is known.
     pub(crate) fn copy_problem(&self, group: &Group, gossip: &Gossip) -> Option<String> {
+        if group.is_default() {
+            return self.default_problem(group, gossip);
+        }
+        let is_stuck =
+            self.local.hands_over && group.is_movable && nodes::homes(group, gossip).is_empty();
         let has_target = !nodes::holders_of_last_resort(group.need(), gossip).is_empty();
         let none = "no other node is reachable, can store a copy and meets the job's constraints";
         let error = self.members(group).find_map(|v| v.error.clone());
@@ -185,7 +224,17 @@ impl Volumes {
             .or(unconfirmed)
             .or(error)
             .or(fork)
+            .or_else(|| is_stuck.then(|| nodes::NO_HOME.to_owned()))
     }
+}
+
+/// A copy that is to begin. The fields are those of [`Sending`].
+struct CopyOrder {
+    volumes: Vec<String>,
+    defaults: Vec<String>,
+    kind: CopyKind,
+    to: SortedSet<NodeId>,
+    replaces_others: bool,
 }
 
 impl Manager<'_> {
@@ -215,7 +264,10 @@ impl Manager<'_> {
         let is_final = tasks.peek().is_none();
         // A task that is starting cannot be frozen yet, and one that is stopping gets a final copy.
         let is_awaited = || group.volumes.iter().any(|n| self.host.user_of(n).is_some());
-        if is_busy || !tasks.all(|task| task.is_running) || (is_final && is_awaited()) {
+        if is_busy || (group.is_default() && self.host.is_leaving()) {
+            return;
+        }
+        if !tasks.all(|task| task.is_running) || (is_final && is_awaited()) {
             return;
         }
         let has_booted = now.since(self.host.started()) >= STARTUP_DELAY;
@@ -231,16 +283,31 @@ impl Manager<'_> {
         }
         let (to, is_whole) = self.volumes.targets(group, is_final, self.gossip, now);
         if !to.is_empty() {
-            self.send_volumes(group.volumes.clone(), (to, is_whole), users);
+            let holders = self.volumes.holders(group);
+            let order = CopyOrder {
+                volumes: group.volumes.clone(),
+                defaults: group.defaults.clone(),
+                kind: match (group.is_default(), group.is_movable) {
+                    (false, _) => CopyKind::Requested,
+                    (true, false) => CopyKind::Default,
+                    (true, true) => CopyKind::Move,
+                },
+                // The other copies stay until each target has two generations.
+                replaces_others: is_whole && to.iter().all(|node| holders.contains_key(node)),
+                to,
+            };
+            self.send_volumes(order, users);
         }
     }
 
-    fn send_volumes(
-        &mut self,
-        volumes: Vec<String>,
-        (to, is_scheduled): (SortedSet<NodeId>, bool),
-        users: &VolumeUsers,
-    ) {
+    fn send_volumes(&mut self, order: CopyOrder, users: &VolumeUsers) {
+        let CopyOrder {
+            volumes,
+            defaults,
+            kind,
+            to,
+            replaces_others,
+        } = order;
         let now = self.now;
         let mut before: Vec<Inside> = Vec::new();
         for name in &volumes {
@@ -260,24 +327,24 @@ impl Manager<'_> {
         }
         let homes = volumes.iter().filter_map(|name| self.volumes.get(name));
         let terms = homes.map(|home| (home.volume.clone(), home.term)).collect();
-        let holders = self.volumes.holders(&volumes);
         let sending = Sending {
             terms,
+            kind,
+            defaults,
             taken: self
                 .volumes
                 .copies
                 .next_taken(&volumes, self.gossip.date_at(now)),
             begun: now,
             open: to.iter().map(|node| (*node, SortedMap::new())).collect(),
-            // The other copies stay until each target has two generations.
-            replaces_others: is_scheduled && to.iter().all(|node| holders.contains_key(node)),
+            replaces_others,
             to: to.clone(),
             is_final: volumes.iter().all(|name| !users.contains_key(name)),
             is_captured: false,
             cancelled: None,
             has_failed: false,
         };
-        for name in &volumes {
+        for name in volumes.iter().filter(|it| !sending.defaults.contains(it)) {
             self.note_taken(name, sending.taken);
         }
         self.volumes.copies.sending.push(sending);
@@ -285,6 +352,7 @@ impl Manager<'_> {
             volumes,
             to: to.into_iter().collect(),
             before,
+            kind,
         }));
     }
 
@@ -296,6 +364,7 @@ impl Manager<'_> {
         }
         let volumes = self.volumes.group_of(volume);
         if volumes.iter().any(|name| self.volumes.copies.is_busy(name)) {
+            self.cancel_default_copy(volume);
             return refused("a copy is already in progress");
         }
         if let Some(reason) = volumes
@@ -316,7 +385,14 @@ impl Manager<'_> {
             );
         }
         let users = self.host.volume_users();
-        self.send_volumes(volumes, ([to].into(), false), &users);
+        let order = CopyOrder {
+            volumes,
+            defaults: Vec::new(),
+            kind: CopyKind::Requested,
+            to: [to].into(),
+            replaces_others: false,
+        };
+        self.send_volumes(order, &users);
         Ok(Reply::Done)
     }
 
@@ -331,6 +407,26 @@ impl Manager<'_> {
                 .now
                 .push(Effect::Volume(VolumeEffect::CancelCopy { volume }));
         }
+    }
+
+    /// Discards a copy of this volume that nobody has asked for, so that a task or a user need not wait for it.
+    pub(super) fn cancel_default_copy(&mut self, volume: &str) {
+        let sending = self.volumes.copies.sending(volume);
+        if sending.is_some_and(|it| !it.kind.is_requested()) {
+            self.cancel_copy(volume, "the volume is needed");
+        }
+    }
+
+    /// Removes the default copies of the volumes that have `copies=0`.
+    pub(super) fn remove_declined_copies(&mut self, groups: &[Group]) {
+        let mut removals = Vec::new();
+        for name in self.volumes.declining(groups) {
+            let term = self.volumes.get(&name).map_or(0, |home| home.term);
+            let copies = self.volumes.copies.of(&name);
+            let copies = copies.filter(|copy| copy.is_default && copy.is_kept());
+            removals.extend(copies.map(|copy| removal(copy, term)));
+        }
+        self.learn_copies(removals, None);
     }
 
     /// The volumes have been read, and then checked. The copy counts only if they still had their data.
@@ -367,7 +463,7 @@ impl Manager<'_> {
             return;
         };
         let (taken, is_final) = (sending.taken, sending.is_final);
-        let has_failed = sending.has_failed;
+        let (has_failed, kind) = (sending.has_failed, sending.kind);
         let (is_cancelled, took, targets) = (
             sending.cancelled.is_some(),
             now.since(sending.begun),
@@ -375,10 +471,17 @@ impl Manager<'_> {
         );
         let names: Vec<String> = sending.terms.keys().cloned().collect();
         // A cancellation is not the fault of the holder.
-        let delay = if is_cancelled {
-            FINAL_COPY_DELAY
-        } else {
-            self.volumes.retry_delay(volume, took)
+        let delay = match kind {
+            _ if is_cancelled => FINAL_COPY_DELAY,
+            CopyKind::Requested => self.volumes.retry_delay(volume, took),
+            CopyKind::Default => DEFAULT_RETRY_DELAY,
+            CopyKind::Move => RETRY_DELAY,
+        };
+        // A move can still succeed once the tasks have stopped.
+        let is_error = match kind {
+            CopyKind::Requested => true,
+            CopyKind::Default => !is_cancelled,
+            CopyKind::Move => !is_cancelled && is_final,
         };
         let (problem, mut is_repeated) = (result.as_ref().err(), false);
         for name in &names {
@@ -387,12 +490,23 @@ impl Manager<'_> {
             }
             self.update(name, |volume| {
                 if let Some(problem) = problem {
-                    let previous = volume
-                        .error
-                        .replace(format!("the copy to {host} failed: {problem}"));
-                    is_repeated = volume.failed_holders.insert(to, now + delay).is_some()
-                        && previous.is_some_and(|it| it.ends_with(problem));
+                    let mut holder_retry = now + delay;
+                    if !kind.is_requested() {
+                        // The next attempt goes to another node, if there is one.
+                        volume.retry = now + delay;
+                        holder_retry =
+                            holder_retry + if is_cancelled { Duration::ZERO } else { delay };
+                    }
+                    is_repeated = volume.failed_holders.insert(to, holder_retry).is_some()
+                        && volume.error.iter().any(|it| it.ends_with(problem));
+                    if is_error {
+                        volume.error = Some(format!("the copy to {host} failed: {problem}"));
+                    }
                     return;
+                }
+                if !kind.is_requested() {
+                    volume.retry = Time::ZERO;
+                    volume.failed_holders.clear();
                 }
                 volume
                     .failed_holders
@@ -408,7 +522,9 @@ impl Manager<'_> {
                 }
             });
         }
-        if let Some(problem) = problem.filter(|_| !is_repeated) {
+        if let Some(problem) =
+            problem.filter(|_| is_error && !is_repeated && kind != CopyKind::Default)
+        {
             let detail = format!("cannot copy volume {}: {problem}", names.join(", "));
             self.report(EventKind::VolumeNotCopied, to, detail);
         }
@@ -433,12 +549,8 @@ impl Manager<'_> {
             let others = others.filter(|copy| copy.is_kept() && !done.to.contains(&copy.node));
             let others = others.filter(|_| done.replaces_others && !done.has_failed);
             let others = others.filter(|copy| !self.volumes.is_fork(copy));
-            // A removal has the time of its copy, so it spares a later one that this node does not know.
-            removals.extend(others.map(|copy| VolumeCopy {
-                term: *term,
-                parts: Vec::new(),
-                ..copy.clone()
-            }));
+            let others = others.filter(|copy| copy.is_default || !done.defaults.contains(name));
+            removals.extend(others.map(|copy| removal(copy, *term)));
         }
         removals
     }
@@ -446,7 +558,7 @@ impl Manager<'_> {
     /// Reports once when a group has had writes without a copy for too long.
     pub(super) fn watch_lateness(&mut self, group: &Group) {
         let (me, date) = (self.gossip.me(), self.gossip.date_at(self.now));
-        let newest = self.volumes.holders(&group.volumes).into_values().max();
+        let newest = self.volumes.holders(group).into_values().max();
         let newest = newest.unwrap_or_default();
         let lacks_writes =
             |volume: &&LocalVolume| volume.record.copied.is_none_or(|at| newest < at);
@@ -464,12 +576,14 @@ impl Manager<'_> {
         let mut was_overdue = false;
         for name in &group.volumes {
             was_overdue |= self.update(name, |volume| {
-                volume.record.has_diverged |=
-                    late.is_some() && volume.in_use && !volume.record.is_enforced;
+                volume.record.has_diverged |= late.is_some()
+                    && !group.defaults.contains(name)
+                    && volume.in_use
+                    && !volume.record.is_enforced;
                 std::mem::replace(&mut volume.is_overdue, late.is_some())
             });
         }
-        if let Some(since) = late.filter(|_| !was_overdue) {
+        if let Some(since) = late.filter(|_| !was_overdue && !group.is_default()) {
             let cause = self.volumes.copy_problem(group, self.gossip);
             let detail = format!(
                 "the copy of volume {} on {} is overdue; writes of the last {} are in no copy: {}",
@@ -505,6 +619,15 @@ impl Manager<'_> {
             self.volumes.next = Some(self.now);
         }
         self.split().2.push_rows(&news, from);
+    }
+}
+
+/// A removal has the time of its copy, so it spares a later one that this node does not know.
+fn removal(copy: &VolumeCopy, term: u32) -> VolumeCopy {
+    VolumeCopy {
+        term,
+        parts: Vec::new(),
+        ..copy.clone()
     }
 }
 

@@ -25,7 +25,7 @@ impl Volumes {
 
     pub(crate) fn is_fork(&self, copy: &VolumeCopy) -> bool {
         let record = self.local.all.get(&copy.volume).map(|it| &it.record);
-        record.is_some_and(|it| {
+        record.filter(|_| !copy.is_default).is_some_and(|it| {
             it.term == Some(copy.term) && it.gaps.iter().any(|gap| contains(*gap, copy))
         })
     }

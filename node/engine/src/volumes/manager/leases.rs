@@ -176,7 +176,7 @@ impl Manager<'_> {
             volumes.extend(new.into_iter().map(|name| (name.to_owned(), rules)));
             starting.extend(spec.kept_volumes().map(str::to_owned));
         }
-        for group in self.volumes.groups() {
+        for group in self.volumes.requested_groups() {
             let rules = Rules {
                 lost_after: group.lease,
                 is_exclusive: group.is_exclusive,

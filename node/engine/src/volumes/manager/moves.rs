@@ -88,9 +88,18 @@ impl Manager<'_> {
 
     /// This node begins or ends draining. Its volumes are copied at once, and move if the drain has a deadline.
     pub(crate) fn drain_volumes(&mut self, on: bool, moves: bool) {
+        let requested = self.volumes.requested_groups();
         let local = &mut self.volumes.local;
         if local.hands_over != (on && moves) {
             local.hands_over = on && moves;
+            // A move has other limits than a default copy, so the failures of one do not apply to the other.
+            for (name, volume) in &mut local.all {
+                let is_intact = volume.record.term.is_some() && volume.fault().is_none();
+                if is_intact && !requested.iter().any(|it| it.volumes.contains(name)) {
+                    volume.failed_holders.clear();
+                    (volume.error, volume.retry, volume.final_failed) = (None, Time::ZERO, false);
+                }
+            }
             self.ctx.fx.saves.push(rows::save_hands_over(on && moves));
         }
         for volume in local.all.values_mut().filter(|volume| on && volume.in_use) {
@@ -119,7 +128,7 @@ impl Manager<'_> {
             volumes.all(|v| v.retry <= now && v.record.copied.is_some_and(|at| taken >= at))
         };
         let homes = nodes::homes(group, self.gossip);
-        let holders = self.volumes.holders(&group.volumes);
+        let holders = self.volumes.holders(group);
         let to = homes
             .into_iter()
             .find(|node| holders.get(node).is_some_and(|taken| has_all(*taken)));
@@ -165,7 +174,11 @@ impl Manager<'_> {
 
     /// The copies that a node has of all these volumes.
     fn copies_at(&self, volumes: &[String], node: NodeId) -> Option<Vec<VolumeCopy>> {
-        let copy = |name: &String| self.volumes.copies_of(name).find(|copy| copy.node == node);
+        let copy = |name: &String| {
+            self.volumes
+                .all_copies_of(name)
+                .find(|copy| copy.node == node)
+        };
         volumes.iter().map(|name| copy(name).cloned()).collect()
     }
 

@@ -40,9 +40,11 @@ impl Manager<'_> {
     }
 
     /// The newest reachable generation of a volume and its group. This node's own copy wins a tie.
-    fn newest_generation(&self, home: &VolumeHome) -> Vec<VolumeCopy> {
+    fn newest_generation(&self, home: &VolumeHome, cause: Cause) -> Vec<VolumeCopy> {
         let me = self.gossip.me();
-        let copies = self.volumes.copies_of(&home.volume);
+        let accepts_default = matches!(cause, Cause::Requested(_));
+        let copies = self.volumes.all_copies_of(&home.volume);
+        let copies = copies.filter(|copy| accepts_default || !copy.is_default);
         let copies = copies.filter(|copy| self.ctx.is_alive(&copy.node));
         let Some(copy) = copies.max_by_key(|copy| (copy.taken, copy.node == me)) else {
             return Vec::new();
@@ -75,7 +77,10 @@ impl Manager<'_> {
             && !self.volumes.copies.has_failed(volume, self.now)
             && self.is_outvoted(home, Time::ZERO)
         {
-            self.promote(self.newest_generation(home), Cause::HomeLost);
+            self.promote(
+                self.newest_generation(home, Cause::HomeLost),
+                Cause::HomeLost,
+            );
         }
     }
 
@@ -146,7 +151,7 @@ impl Manager<'_> {
     ) -> Result<(), CommandError> {
         let copies = match self.volumes.get(&volume) {
             Some(_) if older => self.older_generation(&volume),
-            Some(home) => self.newest_generation(home),
+            Some(home) => self.newest_generation(home, Cause::Requested(request)),
             None => Vec::new(),
         };
         let problem = match (copies.is_empty(), older) {
@@ -173,7 +178,10 @@ impl Manager<'_> {
                 && !self.volumes.copies.has_failed(&name, now)
                 && !self.volumes.is_reserved_volume(&name, now);
             if let Some(home) = self.volumes.get(&name).filter(|_| may_begin) {
-                self.promote(self.newest_generation(home), Cause::DataLost);
+                self.promote(
+                    self.newest_generation(home, Cause::DataLost),
+                    Cause::DataLost,
+                );
             }
         }
     }
@@ -351,7 +359,7 @@ impl Manager<'_> {
             let has = |name: &&str| {
                 copies
                     .iter()
-                    .any(|c| c.volume == *name && c.taken < failed.taken)
+                    .any(|c| c.volume == *name && c.taken < failed.taken && !c.is_default)
             };
             names.iter().all(has)
         });
@@ -392,7 +400,8 @@ impl Manager<'_> {
                 volume.is_current = true;
                 volume.record.taken = volume.record.taken.max(Some(newest));
                 // Only a user may promote a copy in a minority. A restored disk may have forgotten its lease.
-                volume.record.is_leased = !matches!(promotion.cause, Cause::Requested(_));
+                volume.record.is_leased =
+                    !copy.is_default && !matches!(promotion.cause, Cause::Requested(_));
             });
         }
     }
@@ -403,7 +412,10 @@ impl Manager<'_> {
         let (me, host) = (self.gossip.me(), self.gossip.my_fixed().name.clone());
         let (mut homes, mut copies) = (Vec::new(), Vec::new());
         for (name, why) in moves {
-            let others = self.volumes.copies_of(name).filter(|copy| copy.node != me);
+            let others = self
+                .volumes
+                .all_copies_of(name)
+                .filter(|copy| copy.node != me);
             let others: Vec<VolumeCopy> = others.cloned().collect();
             let had_home = self.volumes.home(name).is_some();
             let Some(home) = self.volumes.move_to((me, &host), name, self.now) else {

@@ -76,6 +76,7 @@ fn fail_over(node: &mut Shared, old: NodeId) -> bool {
         host: "n1".into(),
         taken: at(1),
         parts: vec![PART],
+        is_default: false,
     };
     let effects = step(node, |manager| {
         manager.on_volumes(old, home(old, 1));

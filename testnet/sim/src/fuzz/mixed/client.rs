@@ -1,19 +1,23 @@
 //! The user: gives commands, and remembers which were acknowledged.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use starling_engine::declared::{Change, Edit, name_of};
 use starling_engine::{
     BatchCommand, Command, CommandError, Job, JobState, Reply, RequestId, Target,
 };
 use starling_sorted::SortedSet;
-use starling_wire::{JobId, JobSpec, NodeId};
+use starling_wire::{JobId, JobSpec, NodeId, Time};
 
 use super::features::{Kind, Set};
 use super::job;
 use super::model::{Field, Wish};
 use super::plan::Step;
 use super::run::Run;
+
+/// Maximum wait for the home of a volume that another tool has left.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A job of the plan, with all its versions.
 #[derive(Default)]
@@ -181,6 +185,11 @@ impl<'a> Run<'a> {
         if let Some(other) = related {
             spec.project.clone_from(&other.spec.project);
         }
+        if let Some(slot) = step.get("existing-volume")
+            && !self.move_in(&spec, slot as usize, node)
+        {
+            return;
+        }
         if let Some(workload) = job::workload(step) {
             self.world.set_workload(&spec.name, workload);
         }
@@ -217,6 +226,33 @@ impl<'a> Run<'a> {
         } else {
             self.send(node, Command::Submit(Box::new(spec)), step);
         }
+    }
+
+    /// Puts the volumes of another tool on a machine, which adopts them as it does in `apply`. Returns whether `entry`
+    /// learns of that in time. Otherwise the command fails.
+    fn move_in(&mut self, spec: &JobSpec, slot: usize, entry: NodeId) -> bool {
+        let Some(home) = self.entry_from(slot) else {
+            return false;
+        };
+        for name in spec.binding_volumes() {
+            if let Some(machine) = self.world.machines.get_mut(&home) {
+                machine.volumes.add(name, spec.container.is_some());
+                machine.volumes.written.insert(name.to_owned(), Time::ZERO);
+            }
+            self.world
+                .command(home, Command::AdoptVolume(name.to_owned()));
+            self.history
+                .adopted
+                .insert(name.to_owned(), self.world.now());
+        }
+        self.world.run_until(ADOPTION_TIMEOUT, |world| {
+            let mut names = spec.binding_volumes();
+            names.all(|name| {
+                world
+                    .engine(entry)
+                    .is_some_and(|it| it.home_of(name).is_some())
+            })
+        })
     }
 
     pub(super) fn operate(&mut self, step: &'a Step) {

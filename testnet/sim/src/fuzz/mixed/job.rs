@@ -247,7 +247,11 @@ fn set(spec: &mut JobSpec, step: &Step, key: &str, value: &str) {
         "near" => spec.sharing.near.push(value.into()),
         "apart" => spec.sharing.apart.push(value.into()),
         "spread" => spec.sharing.spread = Some("rack".into()),
-        "volume" => spec.volumes = vec![format!("{}-data", spec.name)],
+        "volume" | "existing-volume" => spec.volumes = vec![format!("{}-data", spec.name)],
+        "one-attempt" => {
+            spec.attempts = 1;
+            spec.set_ends_on_success(true);
+        }
         "host-path" => {
             let mount = format!("/srv/{}:/data", spec.name);
             container(spec).volumes.extend(mount.parse());

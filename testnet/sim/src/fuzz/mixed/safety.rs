@@ -57,8 +57,16 @@ pub(super) struct History {
     writes: SortedMap<String, SortedSet<Time>>,
     /// The machine that has the host path or anonymous volume of each of the plan's jobs.
     local_data: SortedMap<u32, NodeId>,
+    /// When each volume of another tool was adopted.
+    pub(super) adopted: SortedMap<String, Time>,
+    /// The volumes without a policy whose home was known before the first fault, and from when their tasks are judged.
+    settled: SortedMap<String, Time>,
     /// Restored volumes of which another machine had a newer copy, with the time of their last write.
     outdated: SortedMap<(NodeId, String), Time>,
+}
+
+fn has_local_data(spec: &JobSpec) -> bool {
+    spec.writes_host_path() || spec.env.contains_key(IMAGE_VOLUME)
 }
 
 /// No machine runs a job that does not allow it, and no worker stores one. [`Run::dismissal`] judges the records of a
@@ -115,7 +123,10 @@ impl Run<'_> {
                 verdicts.push(("status", self.early_status(machine, task, runs)));
             }
             verdicts.extend(self.other_data(machine, runs).map(|it| ("same-data", it)));
-            if !runs.spec.volume_copies.is_empty() {
+            if runs.spec.volume_copies.is_empty() {
+                let verdict = self.other_volume(machine, task, runs);
+                verdicts.extend(verdict.map(|it| ("same-data", it)));
+            } else {
                 verdicts.extend(
                     self.second_writer(machine, runs)
                         .map(|it| ("one-writer", it)),
@@ -195,15 +206,28 @@ impl Run<'_> {
             }
         }
         for (machine, task, runs) in world.processes().filter(|_| self.first_fault.is_none()) {
-            let has_data = runs.spec.writes_host_path() || runs.spec.env.contains_key(IMAGE_VOLUME);
             let start = world.starts.get(&task).and_then(|starts| starts.last());
+            if runs.is_fetching(world.now() - SETTLING_TIME)
+                || start.is_none_or(|(at, _)| world.now().since(*at) < SETTLING_TIME)
+            {
+                continue;
+            }
             if let Some(number) = number_of(&runs.spec)
-                && has_data
+                && has_local_data(&runs.spec)
                 && !runs.spec.sharing.each_node
-                && !runs.is_fetching(world.now() - SETTLING_TIME)
-                && start.is_some_and(|(at, _)| world.now().since(*at) >= SETTLING_TIME)
             {
                 history.local_data.entry(number).or_insert(machine.node);
+            }
+            for name in runs.spec.binding_volumes() {
+                history
+                    .settled
+                    .entry(name.to_owned())
+                    .or_insert_with(|| world.now());
+            }
+        }
+        for (name, at) in &history.adopted {
+            if self.first_fault.is_none() && world.now().since(*at) >= SETTLING_TIME {
+                history.settled.insert(name.clone(), *at);
             }
         }
         let records = world
@@ -314,7 +338,7 @@ impl Run<'_> {
             let tables = self.world.live().flat_map(|it| &it.engine);
             let listed = tables
                 .flat_map(|it| it.volume_copies())
-                .filter(|it| it.volume == *name)
+                .filter(|it| it.volume == *name && !it.is_default)
                 .flat_map(|it| &it.parts);
             let newest = listed
                 .flat_map(|part| {
@@ -370,6 +394,34 @@ impl Run<'_> {
                 "{} runs on {:?}, but its data is on {home:?}",
                 runs.spec.name, machine.node
             ))
+        })
+    }
+
+    /// A volume without a policy has one writing machine, and each task finds exactly the data of its predecessor.
+    fn other_volume(&self, machine: &Machine, task: TaskId, runs: &Runs) -> Option<Verdict> {
+        let name = runs.spec.binding_volumes().next()?;
+        let (started, _) = self.world.starts.get(&task)?.last()?;
+        if started < self.history.settled.get(name)? || runs.is_fetching(self.world.now()) {
+            return None;
+        }
+        let (found, expected) = (
+            *machine.volumes.found.get(name)?,
+            *machine.volumes.expected.get(name)?,
+        );
+        let rival = self.world.processes().find(|(other, _, it)| {
+            other.node != machine.node && it.spec.binding_volumes().any(|it| it == name)
+        });
+        Some(match rival {
+            None if found == expected => Verdict::Holds,
+            _ if self.plan.uses("restore") => Verdict::Excused("a disk went back in time"),
+            Some((other, ..)) => Verdict::Violated(format!(
+                "{:?} and {:?} write to {name}",
+                machine.node, other.node
+            )),
+            None => Verdict::Violated(format!(
+                "{:?} uses {name} of {found}, but its last write was at {expected}",
+                machine.node
+            )),
         })
     }
 
@@ -485,7 +537,7 @@ impl Run<'_> {
         let is_single = spec.restart == Restart::Always
             && job.counts.last() == Some(&1)
             && !spec.sharing.each_node;
-        let has_data = !spec.volumes.is_empty() || spec.writes_host_path();
+        let has_data = !spec.volumes.is_empty() || has_local_data(spec);
         if spec.restart != Restart::Always || (!is_leased && (!is_single || !has_data)) {
             return None;
         }

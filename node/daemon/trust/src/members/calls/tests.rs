@@ -109,6 +109,7 @@ fn the_archive_of_a_volume_goes_only_to_its_home_and_copies() {
         node,
         host: String::new(),
         taken: starling_wire::Time::default(),
+        is_default: false,
         parts: vec![starling_wire::VolumePart {
             in_engine: false,
             content: Digest([content; 32]),
