@@ -36,11 +36,7 @@ pub struct Mix(pub [u16; MIX]);
 
 impl Serialize for Mix {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut bytes = [0; 2 * MIX];
-        for (pair, class) in bytes.chunks_exact_mut(2).zip(self.0) {
-            pair.copy_from_slice(&class.to_be_bytes());
-        }
-        serializer.serialize_bytes(&bytes)
+        serializer.serialize_bytes(self.0.map(u16::to_be_bytes).as_flattened())
     }
 }
 
@@ -59,8 +55,8 @@ impl<'de> Deserialize<'de> for Mix {
                     return Err(E::invalid_length(bytes.len(), &self));
                 }
                 let mut mix = [0; MIX];
-                for (class, pair) in mix.iter_mut().zip(bytes.chunks_exact(2)) {
-                    *class = u16::from_be_bytes([pair[0], pair[1]]);
+                for (class, pair) in mix.iter_mut().zip(bytes.as_chunks().0) {
+                    *class = u16::from_be_bytes(*pair);
                 }
                 Ok(Mix(mix))
             }

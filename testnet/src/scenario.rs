@@ -213,7 +213,7 @@ impl Scenario {
             if let Err(why) = known(name) {
                 let (problem, remedy) = why
                     .split_once("; ")
-                    .map_or((why.as_str(), "specify an existing policy"), |both| both);
+                    .unwrap_or((why.as_str(), "specify an existing policy"));
                 return Err(at.error(problem, remedy));
             }
         }

@@ -467,10 +467,8 @@ const AGE_BYTES: usize = 10;
 fn stamp_hash(record: &Record) -> u64 {
     let (incarnation, version) = record.stamp();
     let mut hash = u64::from(incarnation) << 32 | u64::from(version);
-    for chunk in record.node.0.chunks_exact(8) {
-        let mut word = [0; 8];
-        word.copy_from_slice(chunk);
-        hash = mix(hash ^ u64::from_be_bytes(word));
+    for word in record.node.0.as_chunks().0 {
+        hash = mix(hash ^ u64::from_be_bytes(*word));
     }
     hash
 }

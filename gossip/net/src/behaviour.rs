@@ -1,6 +1,11 @@
 //! The libp2p behaviours of a node, and its swarm. The set is deliberately small, because each behaviour adds build
 //! time and per-connection overhead.
 
+#![expect(
+    unreachable_code,
+    reason = "libp2p's derive also forwards the events of behaviours that have none"
+)]
+
 use std::sync::Arc;
 use std::time::Duration;
 

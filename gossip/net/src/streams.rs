@@ -5,7 +5,6 @@
 //! streams when its consumer is slow, dials by itself and retains a record of every past connection.
 
 use std::collections::{HashMap, VecDeque};
-use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
@@ -233,7 +232,7 @@ impl ConnectionHandler for Handler {
                         "the peer uses an incompatible version of Starling's protocol".into()
                     }
                     StreamUpgradeError::Io(error) => format!("the connection broke: {error}"),
-                    StreamUpgradeError::Apply(never) => match never {},
+                    StreamUpgradeError::Apply(never) => never,
                 }));
             }
             _ => {}
@@ -264,8 +263,8 @@ impl UpgradeInfo for Offer {
 
 impl InboundUpgrade<libp2p::Stream> for Offer {
     type Output = (Kind, libp2p::Stream);
-    type Error = Infallible;
-    type Future = Ready<Result<Self::Output, Infallible>>;
+    type Error = !;
+    type Future = Ready<Result<Self::Output, !>>;
 
     fn upgrade_inbound(self, stream: libp2p::Stream, name: StreamProtocol) -> Self::Future {
         ready(Ok(self.agreed(stream, &name)))
@@ -274,8 +273,8 @@ impl InboundUpgrade<libp2p::Stream> for Offer {
 
 impl OutboundUpgrade<libp2p::Stream> for Offer {
     type Output = (Kind, libp2p::Stream);
-    type Error = Infallible;
-    type Future = Ready<Result<Self::Output, Infallible>>;
+    type Error = !;
+    type Future = Ready<Result<Self::Output, !>>;
 
     fn upgrade_outbound(self, stream: libp2p::Stream, name: StreamProtocol) -> Self::Future {
         ready(Ok(self.agreed(stream, &name)))

@@ -245,7 +245,7 @@ pub(crate) fn check(spec: &JobSpec) -> Result<(), SpecError> {
             false => env.contains_key(&secret.variable),
         };
         // The processes of a group share one directory.
-        let step = Some(&secret.step).filter(|_| is_container || !is_file);
+        let step = (is_container || !is_file).then_some(&secret.step);
         if is_taken || !places.insert((step, &secret.variable, path)) {
             let place = shown(if is_file {
                 &secret.file

@@ -92,7 +92,7 @@ pub(crate) fn pack(cells: &[PairCell]) -> Vec<u8> {
 /// Decodes cells, ordered by pair. Any bytes are accepted, because older versions store them unchecked and all tables
 /// must become equal.
 pub(crate) fn unpack(bytes: &[u8]) -> Vec<PairCell> {
-    let cell = |bytes: &[u8]| {
+    let cell = |bytes: &[u8; PAIR_BYTES]| {
         let word = |at: usize| [bytes[at], bytes[at + 1]];
         let mut cell = PairCell::new(pair(
             u16::from_be_bytes(word(0)),
@@ -104,11 +104,8 @@ pub(crate) fn unpack(bytes: &[u8]) -> Vec<PairCell> {
         (cell.count, cell.failures) = (f64::from(bytes[7] >> 4), f64::from(bytes[7] & 15));
         cell
     };
-    let mut cells: Vec<PairCell> = bytes
-        .chunks_exact(PAIR_BYTES)
-        .take(MAX_PAIRS)
-        .map(cell)
-        .collect();
+    let (packed, _) = bytes.as_chunks();
+    let mut cells: Vec<PairCell> = packed.iter().take(MAX_PAIRS).map(cell).collect();
     cells.order_by_key(|cell| cell.pair);
     cells.dedup_by_key(|cell| cell.pair);
     cells

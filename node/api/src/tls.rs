@@ -24,6 +24,10 @@ const PRIVATE_KEY_PREFIX: &[u8] =
 const PUBLIC_KEY_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 
 /// Returns the cryptography provider.
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange, but the links between nodes use it, and a second library would enlarge the program"
+)]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -228,7 +228,8 @@ pub(crate) async fn drain(args: DrainArgs) -> Result<ExitCode, CliError> {
 
 pub(crate) async fn undrain(args: UndrainArgs) -> Result<ExitCode, CliError> {
     let client = args.connect.client()?;
-    print_drain(&client.undrain(&args.node).await?, args.json)
+    print_drain(&client.undrain(&args.node).await?, args.json)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Describes the guarantees that hold while nodes are dead. Returns `None` if no node is dead.
@@ -245,10 +246,10 @@ pub(crate) fn guarantee(nodes: &[NodeView]) -> Option<String> {
     ))
 }
 
-fn print_drain(drain: &Drain, json: bool) -> Result<ExitCode, CliError> {
+fn print_drain(drain: &Drain, json: bool) -> Result<(), CliError> {
     if json {
         output::json(drain)?;
-        return Ok(ExitCode::SUCCESS);
+        return Ok(());
     }
     let node = output::plain(drain.node.label());
     let tasks = output::count(drain.running.into(), "task");
@@ -257,7 +258,7 @@ fn print_drain(drain: &Drain, json: bool) -> Result<ExitCode, CliError> {
     } else {
         format!("{node} accepts tasks; {tasks} running")
     })?;
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn link_to<'a>(node: &NodeView, links: &'a [LinkView]) -> Option<&'a LinkView> {

@@ -176,7 +176,7 @@ async fn restart_project(
             "restarting {}",
             output::plain(&job.qualified_name())
         ));
-        report(client, &client.restart_job(&job.id).await?, flags).await?;
+        print_change(client, &client.restart_job(&job.id).await?, flags).await?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -312,6 +312,15 @@ async fn report(
     changed: &Changed,
     flags: UpdateFlags,
 ) -> Result<ExitCode, CliError> {
+    print_change(client, changed, flags).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn print_change(
+    client: &Client,
+    changed: &Changed,
+    flags: UpdateFlags,
+) -> Result<(), CliError> {
     if !flags.json {
         output::line(&changed.job)?;
     }
@@ -321,5 +330,5 @@ async fn report(
     if flags.json {
         output::json(changed)?;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }

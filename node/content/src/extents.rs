@@ -29,7 +29,7 @@ pub(crate) struct Extents {
 impl Extents {
     /// A file without holes.
     pub(crate) fn dense(len: u64) -> Self {
-        let ranges = Some(0..len).filter(|_| len > 0).into_iter().collect();
+        let ranges = (len > 0).then_some(0..len).into_iter().collect();
         Self { len, ranges }
     }
 

@@ -99,7 +99,7 @@ impl List {
         if lines.len() % LINE != 0 || lines.len() / LINE > MAX_CHUNKS {
             return None;
         }
-        let chunks = lines.chunks_exact(LINE).map(|line| {
+        let chunks = lines.as_chunks::<LINE>().0.iter().map(|line| {
             let (hash, len) = line.split_first_chunk::<32>()?;
             let len = u32::from_be_bytes(*len.first_chunk::<4>()?);
             (1..=CHUNK as u32).contains(&len).then_some(Chunk {

@@ -178,7 +178,7 @@ impl Rollout<'_> {
         (positions, is_last): (&[usize], bool),
         applied: &SortedMap<usize, Applied>,
         projects: &mut Projects,
-    ) -> Result<(), (Option<usize>, ClientError)> {
+    ) -> Result<(), Box<(Option<usize>, ClientError)>> {
         let all = &self.file.wanted.jobs;
         for (project, state) in projects {
             let is_own = |job: &JobRequest| job.project.as_ref() == Some(project);
@@ -193,10 +193,8 @@ impl Rollout<'_> {
             let declaration = self.declaration(plan, project, &own, is_last, applied);
             let declared = self.deployer.client.declare(project, &declaration).await;
             *state = declared.map_err(|mut error| {
-                (
-                    take_position(&mut error).and_then(|at| own.get(at).copied()),
-                    error,
-                )
+                let position = take_position(&mut error).and_then(|at| own.get(at).copied());
+                Box::new((position, error))
             })?;
             state
                 .warnings

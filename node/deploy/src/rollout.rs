@@ -111,7 +111,7 @@ impl Rollout<'_> {
                         .declare(plan, (&declared, false), &applied, &mut projects)
                         .await
                 {
-                    return Err(self.undo(plan, &list(&applied), refusal).await);
+                    return Err(self.undo(plan, &list(&applied), *refusal).await);
                 }
                 let outcome = match step.action {
                     Action::Unchanged => self.keep(step).await,
@@ -133,7 +133,7 @@ impl Rollout<'_> {
                 .declare(plan, (&declared, true), &applied, &mut projects)
                 .await
             {
-                return Err(self.undo(plan, &list(&applied), refusal).await);
+                return Err(self.undo(plan, &list(&applied), *refusal).await);
             }
             // All updates continue, so a failure must not hide the results of the others.
             let mut failures = Vec::new();

@@ -116,8 +116,7 @@ impl Members {
             let labels = fixed.labels.iter().filter(|(key, _)| {
                 ["zone", LINK_LABEL, starling_wire::labels::UPGRADE].contains(&key.as_str())
             });
-            let worker_labels =
-                Some(&fixed.labels).filter(|_| !gossip.roster().is_admin(&member.node));
+            let worker_labels = (!gossip.roster().is_admin(&member.node)).then_some(&fixed.labels);
             let (is_gone, has_left) = (!member.state.is_live(), member.state == MemberState::Left);
             if before.is_some_and(|it| {
                 (it.gone.is_some(), it.has_left) == (is_gone, has_left)

@@ -53,7 +53,7 @@ pub enum FleetError {
         name: String,
         /// The cause.
         #[source]
-        source: ClientError,
+        source: Box<ClientError>,
     },
 }
 
@@ -391,7 +391,7 @@ impl Member {
     fn api(&self, source: ClientError) -> FleetError {
         FleetError::Api {
             name: self.name.clone(),
-            source,
+            source: Box::new(source),
         }
     }
 

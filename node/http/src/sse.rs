@@ -1,6 +1,5 @@
 //! Streams as server-sent events.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::response::IntoResponse;
@@ -18,7 +17,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 pub(crate) fn sse<T: Serialize + Send + 'static>(
     items: ItemStream<T>,
     stop: CancellationToken,
-) -> Sse<impl Stream<Item = Result<sse::Event, Infallible>> + Send> {
+) -> Sse<impl Stream<Item = Result<sse::Event, !>> + Send> {
     let mut failed = false;
     let events = items
         .take_while(move |item| {

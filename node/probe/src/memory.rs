@@ -63,7 +63,8 @@ impl Arena {
         while left > 0 {
             let count = left.min(all - self.next);
             let from = self.next * WORD_COUNT;
-            for line in self.words[from..from + count * WORD_COUNT].chunks_exact_mut(WORD_COUNT) {
+            let words = &mut self.words[from..from + count * WORD_COUNT];
+            for line in words.as_chunks_mut::<WORD_COUNT>().0 {
                 let sum: u64 = line.iter().sum();
                 line[0] = black_box(sum);
             }

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use redb::{Builder, Database, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{Builder, CompactionMode, Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 use crate::verify::verify;
 use crate::{FORMAT, Lock, Saved, StoreError};
@@ -128,7 +128,7 @@ pub(crate) fn length_of(path: &Path) -> u64 {
 /// Reclaims the space of deleted rows. This is best effort, and a failure is only logged.
 pub(crate) fn compact(path: &Path, database: &mut Database) {
     let before = length_of(path);
-    match database.compact() {
+    match database.compact(CompactionMode::Balanced) {
         Ok(_) => tracing::info!(before, now = length_of(path), "compacted the store"),
         Err(error) => tracing::warn!(%error, "cannot compact the store"),
     }

@@ -236,7 +236,7 @@ fn child_that_is_killed() {
         return;
     };
     let (store, saved) = Store::open(Path::new(&path)).unwrap();
-    for n in saved.len() / 2.. {
+    for n in saved.len() / 2..usize::MAX {
         // Each batch has two keys, which must survive together or not at all.
         let mut batch = put(&format!("k{n:08}"), &"v".repeat(n % 700));
         batch.extend(put(&format!("pair{n:08}"), ""));

@@ -7,7 +7,7 @@ use std::sync::Once;
 use std::{fs, panic};
 
 use parking_lot::RwLock;
-use redb::{ReadableDatabase, StorageBackend, TableError};
+use redb::{BackendError, ReadableDatabase, ReadableTable, StorageBackend, TableError};
 
 use crate::open::{FORMAT_KEY, META, builder, read_all};
 use crate::{FORMAT, StoreError};
@@ -100,39 +100,41 @@ impl Copy {
         end.map(|end| start..end)
             .ok_or_else(|| std::io::ErrorKind::InvalidInput.into())
     }
+
+    fn past_the_end() -> std::io::Error {
+        std::io::ErrorKind::UnexpectedEof.into()
+    }
 }
 
 impl StorageBackend for Copy {
-    fn len(&self) -> std::io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         let bytes = self.0.read();
-        u64::try_from(bytes.len()).map_err(std::io::Error::other)
+        Ok(bytes.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> std::io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let bytes = self.0.read();
         let span = Self::span(offset, out.len())?;
-        let found = bytes.get(span).ok_or(std::io::ErrorKind::UnexpectedEof)?;
+        let found = bytes.get(span).ok_or_else(Self::past_the_end)?;
         out.copy_from_slice(found);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> std::io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let len = usize::try_from(len).map_err(std::io::Error::other)?;
         let mut bytes = self.0.write();
         bytes.resize(len, 0);
         Ok(())
     }
 
-    fn sync_data(&self) -> std::io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> std::io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut bytes = self.0.write();
         let span = Self::span(offset, data.len())?;
-        let target = bytes
-            .get_mut(span)
-            .ok_or(std::io::ErrorKind::UnexpectedEof)?;
+        let target = bytes.get_mut(span).ok_or_else(Self::past_the_end)?;
         target.copy_from_slice(data);
         Ok(())
     }

@@ -103,7 +103,7 @@ impl Progress {
         let now = self.bar.elapsed().as_secs();
         let due = |due: u64| (now >= due).then_some(now + now.min(60));
         if lines
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, due)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, due)
             .is_ok()
         {
             let percent = 100.0 * runs / self.runs.max(1) as f64;

@@ -166,7 +166,7 @@ async fn floor(spawns: u32, threads: u32) -> Result<f64, BenchError> {
         let began = Instant::now();
         let one = || {
             while left
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1))
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1))
                 .is_ok()
             {
                 let mut command = Command::new(NO_OP);

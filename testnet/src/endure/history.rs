@@ -152,8 +152,8 @@ impl History {
         };
         let unsettled = tokio::select! {
         unsettled = rounds => unsettled?,
-        never = observers::write(&user.access, &mut writes) => match never {},
-        never = observers::watch_status(&user, &mut found) => match never {},
+        never = observers::write(&user.access, &mut writes) => never,
+        never = observers::watch_status(&user, &mut found) => never,
         };
         let model = user.model.take();
         found.extend(unsettled);

@@ -1,6 +1,5 @@
 //! The clients that run throughout a history: a writer, and a comparison of `status` with the running processes.
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use starling_sorted::SortedMap;
@@ -23,7 +22,7 @@ pub(super) struct Write {
 }
 
 /// Writes numbers through each ingress in turn.
-pub(super) async fn write(access: &Access, writes: &mut Vec<Write>) -> Infallible {
+pub(super) async fn write(access: &Access, writes: &mut Vec<Write>) -> ! {
     let mut number = 0;
     loop {
         number += 1;
@@ -57,7 +56,7 @@ fn down(user: &User) -> Vec<&'static str> {
 }
 
 /// Checks that `status` succeeds on no node while a service is down.
-pub(super) async fn watch_status(user: &User, violations: &mut Violations) -> Infallible {
+pub(super) async fn watch_status(user: &User, violations: &mut Violations) -> ! {
     let (mut since, mut node) = (SortedMap::new(), 0);
     loop {
         sleep(Duration::from_secs(1)).await;

@@ -98,7 +98,7 @@ pub(super) fn random(grid: &Grid, hidden: u32, seeds: u32) -> Vec<Row> {
             predicted.push((at, of.map(|cell| (full[cell], None)).collect()));
         }
         for (at, predicted) in predicted {
-            for (pair, predicted) in lost.iter().zip(predicted.chunks_exact(2)) {
+            for (pair, predicted) in lost.iter().zip(predicted.as_chunks::<2>().0) {
                 let (a, b) = pairs[*pair];
                 let truth =
                     [grid.cells[a][b], grid.cells[b][a]].map(|cell| cell.unwrap_or(f64::NAN));

@@ -15,7 +15,6 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::proxy::{SocksV4, SocksV5, Tunnel};
 use hyper_util::client::proxy::matcher::Intercept;
-use rustls::crypto::ring;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 use tower_service::Service;
 
@@ -66,7 +65,7 @@ pub(crate) fn no_tls() -> Result<ClientConfig, HttpError> {
 }
 
 pub(crate) fn tls_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, HttpError> {
-    ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    ClientConfig::builder_with_provider(starling_api::tls::provider())
         .with_safe_default_protocol_versions()
         .map_err(HttpError::Tls)
 }

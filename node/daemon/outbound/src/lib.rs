@@ -121,14 +121,14 @@ fn proxies(variable: impl Fn(&str) -> Option<String>) -> Matcher {
     let exceptions = first(&["no_proxy", "NO_PROXY"]);
     // The matcher applies `*` to host names but not to IP addresses.
     if exceptions.trim() == "*" {
-        return Matcher::builder().build();
+        return Matcher::builder().build_lossy();
     }
     Matcher::builder()
         .http(first(&["http_proxy"]))
         .https(first(&["https_proxy", "HTTPS_PROXY"]))
         .all(first(&["all_proxy", "ALL_PROXY"]))
         .no(exceptions)
-        .build()
+        .build_lossy()
 }
 
 /// Uses the system's certificates and the proxy variables of the environment. Redirects are not followed.

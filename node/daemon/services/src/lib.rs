@@ -29,6 +29,7 @@ mod machine;
 mod members;
 mod names;
 mod namespace;
+pub mod netlink;
 mod networks;
 mod processes;
 mod proxies;

@@ -7,7 +7,6 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 
-use futures::TryStreamExt as _;
 use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkInfo};
 use rtnetlink::{Handle, LinkMessageBuilder, LinkUnspec, LinkVeth};
@@ -16,6 +15,7 @@ use starling_proxy::protocol::Label;
 use starling_wire::Transport;
 
 use crate::descriptors::{Descriptors, Registered, bind};
+use crate::netlink::list;
 
 /// The name of the interface inside the namespace.
 const INSIDE: &str = "eth0";
@@ -36,13 +36,10 @@ pub(crate) struct Namespace {
 pub(crate) async fn bridge_of(address: Ipv4Addr) -> Result<Option<u32>, String> {
     let handle = connect().map_err(|error| error.to_string())?;
     let is_it = |it: &AddressAttribute| *it == AddressAttribute::Address(IpAddr::V4(address));
-    let all = handle.address().get().execute();
-    let found = all.try_filter_map(|message| {
-        let found = message.attributes.iter().any(is_it);
-        std::future::ready(Ok(found.then_some(message.header.index)))
-    });
-    let found: Vec<u32> = found.try_collect().await.map_err(error_text)?;
-    Ok(found.first().copied())
+    let all = list(|| handle.address().dump().execute()).await;
+    let mut all = all.map_err(error_text)?.into_iter();
+    let found = all.find(|message| message.attributes.iter().any(is_it));
+    Ok(found.map(|message| message.header.index))
 }
 
 /// Opens a netlink connection in the network namespace of the calling thread.
@@ -98,7 +95,7 @@ impl Namespace {
         let (file, interface) = Self::make(DEFAULT_MTU, |pair| pair).await?;
         let local = connect().map_err(|error| error.to_string())?;
         let index = index_of(&local, interface).await?;
-        let added = local.address().add(index, address.into(), prefix);
+        let added = local.address().add_ip(index, address.into(), prefix);
         added.execute().await.map_err(error_text)?;
         Ok((
             Self::enter(
@@ -129,13 +126,13 @@ impl Namespace {
             format!("cannot create a network namespace; the daemon must run as root ({error})")
         })?;
         let inside = LinkMessageBuilder::<LinkUnspec>::new()
-            .name(INSIDE.to_owned())
+            .name(INSIDE)
             .mtu(mtu)
             .setns_by_fd(file.as_raw_fd())
             .build();
         let name = format!("{OUTSIDE}{:07x}", rand::random::<u32>() >> 4);
         let pair = LinkVeth::new(&name, INSIDE)
-            .set_info_data(InfoData::Veth(InfoVeth::Peer(inside)))
+            .set_info_data(InfoData::Veth(vec![InfoVeth::Peer(inside)]))
             .mtu(mtu)
             .up();
         let local = connect().map_err(|error| error.to_string())?;
@@ -148,7 +145,7 @@ impl Namespace {
     pub(crate) async fn activate(&self, address: Ipv4Addr) -> Result<(), String> {
         // Clients cache the MAC address in their ARP tables, so a restarted daemon must use the same one.
         let mac = [&[0x02, 0x53][..], &address.octets()].concat();
-        let link = LinkUnspec::new_with_index(self.interface).address(mac);
+        let link = LinkUnspec::new_with_ifindex(self.interface).address(mac);
         let set = self.addresses.link().set(link.up().build()).execute();
         set.await.map_err(error_text)
     }
@@ -156,8 +153,8 @@ impl Namespace {
     /// Adds an IP address to the interface.
     pub(crate) async fn add(&self, address: Ipv4Addr, prefix: u8) -> Result<(), String> {
         let addresses = self.addresses.address();
-        let added = addresses.add(self.interface, address.into(), prefix);
-        added.replace().execute().await.map_err(error_text)
+        let added = addresses.replace_ip(self.interface, address.into(), prefix);
+        added.execute().await.map_err(error_text)
     }
 
     /// Listens on one of the namespace's addresses.
@@ -180,14 +177,18 @@ impl Namespace {
 /// exited, and that namespace would answer for the same addresses.
 async fn detach_stale(bridge: u32) -> Result<(), String> {
     let machine = connect().map_err(|error| error.to_string())?;
-    let links = machine.link().get().execute();
-    let links: Vec<_> = links.try_collect().await.map_err(error_text)?;
+    let links = list(|| machine.link().dump().execute()).await;
+    let links = links.map_err(error_text)?;
     let is_ours = |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::IfName(name) if name.starts_with(OUTSIDE));
     for link in links {
         let is_attached = link.attributes.contains(&LinkAttribute::Controller(bridge));
         if is_attached && link.attributes.iter().any(is_ours) {
             // The link may have disappeared meanwhile.
-            let _ = machine.link().del(link.header.index).execute().await;
+            let _ = machine
+                .link()
+                .del_ifindex(link.header.index)
+                .execute()
+                .await;
         }
     }
     Ok(())
@@ -200,15 +201,15 @@ pub(crate) async fn remove_unused_bridge(address: Ipv4Addr) -> Result<(), String
     };
     detach_stale(bridge).await?;
     let machine = connect().map_err(|error| error.to_string())?;
-    let links = machine.link().get().execute();
-    let links: Vec<_> = links.try_collect().await.map_err(error_text)?;
+    let links = list(|| machine.link().dump().execute()).await;
+    let links = links.map_err(error_text)?;
     let is_bridge = |attribute: &LinkAttribute| matches!(attribute, LinkAttribute::LinkInfo(info) if info.contains(&LinkInfo::Kind(InfoKind::Bridge)));
     let is_unused = links.iter().all(|link| match link.header.index == bridge {
         true => link.attributes.iter().any(is_bridge),
         false => !link.attributes.contains(&LinkAttribute::Controller(bridge)),
     });
     if is_unused {
-        let removed = machine.link().del(bridge).execute();
+        let removed = machine.link().del_ifindex(bridge).execute();
         removed.await.map_err(error_text)?;
     }
     Ok(())
@@ -216,8 +217,8 @@ pub(crate) async fn remove_unused_bridge(address: Ipv4Addr) -> Result<(), String
 
 async fn mtu_of(interface: u32) -> Result<u32, String> {
     let machine = connect().map_err(|error| error.to_string())?;
-    let links = machine.link().get().match_index(interface).execute();
-    let links: Vec<_> = links.try_collect().await.map_err(error_text)?;
+    let links = list(|| machine.link().dump().match_ifindex(interface).execute()).await;
+    let links = links.map_err(error_text)?;
     let mut attributes = links.iter().flat_map(|link| &link.attributes);
     let mtu = attributes.find_map(|attribute| match attribute {
         LinkAttribute::Mtu(mtu) => Some(*mtu),
@@ -227,8 +228,8 @@ async fn mtu_of(interface: u32) -> Result<u32, String> {
 }
 
 async fn index_of(network: &Handle, interface: String) -> Result<u32, String> {
-    let links = network.link().get().match_name(interface).execute();
-    let links: Vec<_> = links.try_collect().await.map_err(error_text)?;
+    let links = list(|| network.link().dump().match_name(&interface).execute()).await;
+    let links = links.map_err(error_text)?;
     let index = links.first().map(|link| link.header.index);
     index.ok_or_else(|| "the interface no longer exists".to_owned())
 }

@@ -254,7 +254,7 @@ impl Series {
         let mut options = File::options();
         options.read(true).append(true).create(true).mode(0o600);
         let mut file = options.open(&self.path)?;
-        let (mut size, mut last) = (file.metadata()?.len(), [b'\n']);
+        let (mut size, mut last) = (file.metadata()?.len(), *b"\n");
         file.read_at(&mut last, size.saturating_sub(1))?;
         // A crash or a full disk has left half a line.
         if last != *b"\n" {

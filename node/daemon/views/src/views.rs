@@ -206,7 +206,7 @@ pub fn summary(engine: &Engine, job: &Job, dates: Dates) -> JobSummary {
 fn schedule(engine: &Engine, job: &Job) -> Option<ScheduleView> {
     let times = Times::of(job.spec.schedule.as_ref()?).ok()?;
     let open = !job.state.is_over() && job.state != engine::JobState::Stopping;
-    let now = Some(engine.gossip().date().as_micros() / 1_000_000).filter(|_| open);
+    let now = open.then(|| engine.gossip().date().as_micros() / 1_000_000);
     let next = std::iter::successors(now, |last| times.after(*last));
     let last = job.planned > job.submitted.as_micros() / 1_000_000;
     Some(ScheduleView {

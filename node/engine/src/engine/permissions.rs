@@ -324,7 +324,7 @@ impl<'a> Screen<'a> {
         let Some(spec) = self.job(run).map(|job| &job.spec) else {
             return false;
         };
-        let name = Some(name_of(spec)).filter(|_| !schedule_name(spec).is_empty());
+        let name = (!schedule_name(spec).is_empty()).then(|| name_of(spec));
         let schedule = spec.run_of.map(|run| run.job);
         self.owns_any(|it| it.runs.is_some() && (Some(it.job) == schedule || Some(it.name) == name))
     }

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{SystemInfo, SystemInfoCgroupDriverEnum, SystemVersion};
-use bollard::{API_DEFAULT_VERSION, Docker};
 use starling_runner::protocol::clip;
 use starling_wire::ContainerRuntime;
 use tokio::time::timeout;
@@ -58,8 +58,6 @@ impl RuntimeClient {
     pub(super) async fn connect(path: &Path) -> Result<Self, String> {
         let docker = open(path).map_err(|error| describe_error(&error))?;
         let asked = async {
-            // bollard 0.21 omits the negotiated version from its URLs, so the runtime uses its newest API.
-            let docker = docker.negotiate_version().await?;
             let (version, info) = futures::try_join!(docker.version(), docker.info())?;
             Ok::<_, Error>((docker, version, info))
         };
@@ -140,9 +138,10 @@ impl RuntimeClient {
     }
 }
 
+/// Its requests name no API version, so the runtime uses its newest one.
 pub(super) fn open(path: &Path) -> Result<Docker, Error> {
-    let text = path.to_string_lossy();
-    Docker::connect_with_unix(&text, RESPONSE_TIMEOUT.as_secs(), API_DEFAULT_VERSION)
+    let docker = Docker::connect_with_host(&format!("unix://{}", path.display()))?;
+    Ok(docker.with_timeout(RESPONSE_TIMEOUT))
 }
 
 fn facts(version: SystemVersion) -> ContainerRuntime {

@@ -213,6 +213,6 @@ impl Containers {
         let stopped = docker
             .stop_container(id, None::<StopContainerOptions>)
             .await;
-        stopped.map_err(request_failed)
+        stopped.map(drop).map_err(request_failed)
     }
 }

@@ -1,6 +1,5 @@
 //! The identity of a task's containers: Compose's labels and name, and the values of placeholders.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bollard::query_parameters::RenameContainerOptions;
@@ -169,11 +168,7 @@ pub(super) async fn rename(client: &RuntimeClient, id: &str, name: &str) -> bool
 }
 
 /// Takes a name as soon as the container that is being replaced has released it.
-pub(super) async fn claim_name(
-    client: &RuntimeClient,
-    id: &str,
-    name: Option<String>,
-) -> Infallible {
+pub(super) async fn claim_name(client: &RuntimeClient, id: &str, name: Option<String>) -> ! {
     let mut delay = RENAME_DELAYS.0;
     while let Some(name) = &name {
         sleep(delay).await;

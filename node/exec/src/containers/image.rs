@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::models::ImageInspect;
-use bollard::query_parameters::{CreateImageOptions, RemoveImageOptions};
+use bollard::query_parameters::{CreateImageOptions, InspectImageOptions, RemoveImageOptions};
 use futures::future::{BoxFuture, Shared as FutureShared, WeakShared};
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
@@ -163,7 +163,11 @@ pub(super) async fn find(
     client: &RuntimeClient,
     name: &str,
 ) -> Result<Option<ImageInspect>, StartError> {
-    match client.docker.inspect_image(name).await {
+    match client
+        .docker
+        .inspect_image(name, None::<InspectImageOptions>)
+        .await
+    {
         Ok(image) => Ok(Some(image)),
         Err(error) if is_missing(&error) => Ok(None),
         Err(error) => Err(StartError::of(&format!("image {name}: "), &error)),

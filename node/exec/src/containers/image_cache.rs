@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bollard::errors::Error;
 use bollard::models::ImageInspect;
+use bollard::query_parameters::InspectImageOptions;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_replace::{Durability, replace};
@@ -191,7 +192,11 @@ impl ImageCache {
 
 /// Removes an image, unless its name now refers to another image.
 async fn remove(client: &RuntimeClient, name: &str, id: &str) -> Result<(), Error> {
-    match client.docker.inspect_image(name).await {
+    match client
+        .docker
+        .inspect_image(name, None::<InspectImageOptions>)
+        .await
+    {
         // Removing by ID would also remove a tag that a user has added.
         Ok(image) if name == id && image.repo_tags.iter().flatten().count() > 0 => return Ok(()),
         Ok(image) if image.id.as_deref() == Some(id) => {}

@@ -1,6 +1,5 @@
 //! Changes the CPU weight and the limits of a running container.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use bollard::errors::Error;
@@ -38,7 +37,7 @@ pub(super) async fn follow(
     client: &RuntimeClient,
     name: &str,
     mut wanted: watch::Receiver<Option<TaskLimits>>,
-) -> Infallible {
+) -> ! {
     let mut has_warned = false;
     loop {
         let limits = *wanted.borrow_and_update();
@@ -58,7 +57,7 @@ pub(super) async fn follow(
             }
         };
         if changed.is_err() {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
     }
 }

@@ -1,6 +1,5 @@
 //! Keeps a sidecar container running, and runs its checks. Each restart creates a new container.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use starling_runner::clock;
@@ -166,7 +165,7 @@ impl Checks<'_> {
         });
     }
 
-    async fn follow_readiness(&self, ready: &Readiness, mut filter: ReadyFilter) -> Infallible {
+    async fn follow_readiness(&self, ready: &Readiness, mut filter: ReadyFilter) -> ! {
         loop {
             let limit = Duration::from_millis(ready.timeout_ms.into());
             if let Some(passes) = self

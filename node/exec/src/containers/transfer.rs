@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bollard::models::{ImageConfig, ImageInspect};
-use bollard::query_parameters::ImportImageOptions;
+use bollard::query_parameters::{ExportImageOptions, ImportImageOptions, InspectImageOptions};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -124,7 +124,11 @@ impl Containers {
             return Ok(None);
         };
         let name = full_name(name);
-        match client.docker.inspect_image(&name).await {
+        match client
+            .docker
+            .inspect_image(&name, None::<InspectImageOptions>)
+            .await
+        {
             Ok(image) => Ok(ImageFacts::new(name, image)),
             Err(error) if is_missing(&error) => Ok(None),
             Err(error) => Err(request_failed(error)),
@@ -150,7 +154,7 @@ impl Containers {
         let (pieces, taken) = tokio::sync::mpsc::channel(4);
         starling_spawn::spawn(async move {
             let docker = client.docker.clone().with_timeout(TRANSFER_IDLE_TIMEOUT);
-            let mut stream = std::pin::pin!(docker.export_image(&name));
+            let mut stream = std::pin::pin!(docker.export_image(&name, None::<ExportImageOptions>));
             while let Some(piece) = stream.next().await {
                 let piece = piece.map(|bytes| bytes.to_vec());
                 let piece = piece.map_err(request_failed);

@@ -556,6 +556,7 @@ c:
             };
             assert_eq!(without_lines(loose), without_lines(strict), "{loose}");
         }
+        assert_eq!(read("- \"y\nz\"\n"), read("- y z\n"));
         let Value::Map(map) = read("a: [\n1\n]\nb: 2\n").unwrap().value else {
             panic!()
         };

@@ -98,13 +98,13 @@ impl Index {
 
     fn marks(&self, from: u64, to: u64) -> io::Result<Vec<Mark>> {
         let bytes = self.bytes(from, to)?;
-        let mark = |bytes: &[u8]| {
+        let mark = |bytes: &[u8; MARK_SIZE]| {
             Some(Mark {
                 offset: u64::from_le_bytes(*bytes.first_chunk()?),
                 at_ms: u64::from_le_bytes(*bytes.last_chunk()?),
             })
         };
-        Ok(bytes.chunks_exact(MARK_SIZE).filter_map(mark).collect())
+        Ok(bytes.as_chunks().0.iter().filter_map(mark).collect())
     }
 
     /// The number of marks at or before a stream offset.

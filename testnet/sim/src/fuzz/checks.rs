@@ -111,7 +111,7 @@ impl Run {
             if !ends || event.job != Some(id) {
                 continue;
             }
-            let by = Some(*by).filter(|_| self.weather != FaultProfile::Clear);
+            let by = (self.weather != FaultProfile::Clear).then_some(*by);
             if !announced.insert((by, event.task)) {
                 let history = self.history(id, event.task);
                 return Err(format!(

@@ -255,7 +255,7 @@ impl Run {
             return Some("failed although an instance was healthy");
         }
         // With leases only one instance runs, and any success is acceptable.
-        let policy = Some(spec.reconcile).filter(|_| spec.partition == Partition::Keep);
+        let policy = (spec.partition == Partition::Keep).then_some(spec.reconcile);
         let newest = ran.iter().max_by_key(|instance| instance.epoch);
         let successes = ends
             .iter()

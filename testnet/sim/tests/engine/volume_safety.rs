@@ -223,7 +223,7 @@ fn a_volume_of_the_previous_release_is_adopted_and_protected() {
         machine.disk.rows.retain(|key, _| !key.starts_with(b"x/"));
         let mut dir = machine.volumes.disk["db"];
         dir.identity = None;
-        set_dir(&mut world, home, "db", Some(dir).filter(|_| !is_lost));
+        set_dir(&mut world, home, "db", (!is_lost).then_some(dir));
         world.boot(home);
         assert_eq!(host_of(&mut world, db), home);
         assert_eq!(found(&world, home, "db") < last, is_lost);

@@ -4,17 +4,18 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use futures::{StreamExt as _, TryStreamExt as _};
 use rtnetlink::packet_core::NetlinkPayload;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope, CacheInfo,
+    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope,
 };
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkLayerType, LinkMessage};
-use rtnetlink::{AddressAddRequest, Handle, MulticastGroup};
+use rtnetlink::{AddressMessageBuilder, Handle, MulticastGroup};
 use starling_engine::addresses::{Interfaces, LIFETIME, Link, Mac, RELOAD_LIFETIME};
 use starling_placement::subnet::Subnet;
+use starling_services::netlink::list;
 use starling_sorted::{SortedMap, SortedSet};
 
 /// Maximum time for one request.
@@ -67,11 +68,18 @@ fn is_lan(link: &LinkMessage) -> bool {
         name.strip_prefix("br-").is_some_and(is_id) || PRIVATE.iter().any(|it| name.starts_with(it))
     };
     link.header.link_layer_type == LinkLayerType::Ether
-        && !link.header.flags.contains(LinkFlags::Noarp)
+        && !link.header.flags.contains(LinkFlags::NoArp)
         && !link
             .attributes
             .iter()
             .any(|it| matches!(it, LinkAttribute::IfName(name) if is_private(name)))
+}
+
+/// An address without a subnet.
+fn single(index: u32, address: IpAddr) -> AddressMessageBuilder<IpAddr> {
+    let prefix = if address.is_ipv4() { 32 } else { 128 };
+    let message = AddressMessageBuilder::<IpAddr>::new();
+    message.ifindex(index).address(address, prefix)
 }
 
 impl Netlink {
@@ -87,8 +95,8 @@ impl Netlink {
         let (connection, handle, _) = rtnetlink::new_connection()?;
         starling_spawn::spawn(watcher);
         starling_spawn::spawn(connection);
-        let changes = messages.filter_map(async |(message, _)| match message.payload {
-            NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewAddress(it))
+        let changes = messages.filter_map(async |message| match message.map(|it| it.0.payload) {
+            Ok(NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewAddress(it)))
                 if is_floating(&it) =>
             {
                 None
@@ -100,9 +108,8 @@ impl Netlink {
 
     /// Also returns the Ethernet addresses of all interfaces.
     pub(super) async fn read(&self) -> io::Result<(Interfaces, SortedSet<Mac>)> {
-        let links: Vec<LinkMessage> = bounded(self.0.link().get().execute().try_collect()).await?;
-        let addresses: Vec<AddressMessage> =
-            bounded(self.0.address().get().execute().try_collect()).await?;
+        let links = bounded(list(|| self.0.link().dump().execute())).await?;
+        let addresses = bounded(list(|| self.0.address().dump().execute())).await?;
         let lan: SortedMap<_, _> = links
             .iter()
             .filter(|it| is_lan(it))
@@ -125,7 +132,7 @@ impl Netlink {
             found.fixed.insert(subnet.address);
             let header = &message.header;
             if header.scope != AddressScope::Link
-                && !header.flags.contains(AddressHeaderFlags::Dadfailed)
+                && !header.flags.contains(AddressHeaderFlags::DadFailed)
                 && !subnet.is_single()
                 && let Some(link) = lan.get(&header.index)
                 && let Some(mac) = mac_of(link)
@@ -145,19 +152,6 @@ impl Netlink {
         Ok((found, links.iter().filter_map(mac_of).collect()))
     }
 
-    fn request(&self, index: u32, address: IpAddr) -> AddressAddRequest {
-        let mut request =
-            self.0
-                .address()
-                .add(index, address, if address.is_ipv4() { 32 } else { 128 });
-        // The crate makes a /32 its own broadcast address.
-        request
-            .message_mut()
-            .attributes
-            .retain(|it| !matches!(it, AddressAttribute::Broadcast(_)));
-        request
-    }
-
     /// The address is deprecated from the start, so that the kernel chooses it as the source of no connection.
     pub(super) async fn hold(
         &self,
@@ -165,21 +159,15 @@ impl Netlink {
         address: IpAddr,
         lifetime: Duration,
     ) -> io::Result<()> {
-        let (mut request, mut times) =
-            (self.request(index, address).replace(), CacheInfo::default());
-        times.ifa_valid = lifetime.as_secs() as u32;
-        let attributes = &mut request.message_mut().attributes;
-        attributes.push(AddressAttribute::CacheInfo(times));
+        let mut message = single(index, address).lifetimes(0, lifetime.as_secs() as u32);
         if address.is_ipv6() {
-            attributes.push(AddressAttribute::Flags(
-                AddressFlags::Nodad | AddressFlags::Noprefixroute,
-            ));
+            message = message.flags(AddressFlags::NoDad | AddressFlags::NoPrefixRoute);
         }
-        bounded(request.execute()).await
+        bounded(self.0.address().replace(message.build()).execute()).await
     }
 
     pub(super) async fn release(&self, index: u32, address: IpAddr) -> io::Result<()> {
-        let message = self.request(index, address).message_mut().clone();
+        let message = single(index, address).build();
         bounded(self.0.address().del(message).execute()).await
     }
 }

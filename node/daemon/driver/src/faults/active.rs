@@ -1,6 +1,5 @@
 //! The active and pending faults on this node.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
@@ -275,7 +274,7 @@ impl Faults {
         let _ = timeout(KILL_TIMEOUT, self.kill(&scheduled.part.what)).await;
         tokio::select! {
             _ = scheduled.until(scheduled.ends) => {}
-            never = self.hold(&scheduled.part) => match never {},
+            never = self.hold(&scheduled.part) => never,
         }
         if matches!(scheduled.part.what, FaultEffect::Crash { .. }) {
             self.restart();
@@ -301,7 +300,7 @@ impl Faults {
     }
 
     /// Keeps up a CPU load or a pause of tasks until the future is dropped.
-    async fn hold(&self, part: &Part) -> Infallible {
+    async fn hold(&self, part: &Part) -> ! {
         let (mut _load, mut _pause) = (None, None);
         match &part.what {
             FaultEffect::Load(cpu) => _load = self.spawn_load(*cpu, part.length),

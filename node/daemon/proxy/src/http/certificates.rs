@@ -70,7 +70,7 @@ impl Certificates {
     }
 
     pub(crate) fn acceptor(self: &Arc<Self>) -> io::Result<TlsAcceptor> {
-        let tls = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let tls = ServerConfig::builder_with_provider(starling_api::tls::provider());
         let tls = tls
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?;

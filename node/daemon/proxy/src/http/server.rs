@@ -1,6 +1,5 @@
 //! Accepts and serves HTTP and HTTPS connections from outside the cluster.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -227,7 +226,7 @@ impl<S: Site> Server<S> {
         self: Arc<Self>,
         mut request: Request<Incoming>,
         mut open: OpenRequest,
-    ) -> Result<Response<Body>, Infallible> {
+    ) -> Result<Response<Body>, !> {
         open.0.queries.restore(request.uri_mut());
         let is_stream = request.version() == Version::HTTP_2;
         let stream = is_stream.then(|| {

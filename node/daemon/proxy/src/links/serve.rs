@@ -1,6 +1,5 @@
 //! Serves the links that other nodes open.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
@@ -64,7 +63,7 @@ impl Router {
     }
 
     /// Counts a connection here while its client's node has no daemon to report it. Otherwise its service would fall asleep.
-    async fn count_while_lost(&self, from: NodeId, open: Open) -> Infallible {
+    async fn count_while_lost(&self, from: NodeId, open: Open) -> ! {
         let metered = self.state().view.job(open.key.0.job).and_then(|job| {
             let mut tasks = job.ready.iter();
             tasks
@@ -100,7 +99,7 @@ impl Router {
             Ok(Either::Left(task)) => tokio::select! {
                 biased;
                 relayed = relay(client, task) => relayed,
-                never = self.count_while_lost(from, open) => match never {},
+                never = self.count_while_lost(from, open) => never,
             },
             Ok(Either::Right(task)) => {
                 Box::pin(Datagrams::Local(task).join(Datagrams::remote(client))).await

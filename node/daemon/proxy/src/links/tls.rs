@@ -97,7 +97,7 @@ fn provider() -> CryptoProvider {
         } else {
             vec![CHACHA, AES]
         },
-        ..ring::default_provider()
+        ..Arc::unwrap_or_clone(starling_api::tls::provider())
     }
 }
 

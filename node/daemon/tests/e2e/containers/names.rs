@@ -69,8 +69,8 @@ pub(super) async fn machines(
     }
     // Each daemon keeps its own flags across restarts.
     world.fleet.set_flags(&[]);
-    for at in 0..count {
-        world.fleet.members[at].flags = flags(at);
+    for (at, member) in world.fleet.members.iter_mut().enumerate() {
+        member.flags = flags(at);
     }
     world.formed(count).await;
     Some((world, runtimes))

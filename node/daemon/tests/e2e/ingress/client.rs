@@ -9,7 +9,6 @@ use hyper::client::conn::http1;
 use hyper::{HeaderMap, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
-use rustls::crypto::ring;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -42,7 +41,7 @@ pub(super) async fn ask_securely(
     path: &str,
 ) -> Result<HttpResponse, String> {
     let problem = |error: std::io::Error| error.to_string();
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(starling_api::tls::provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(trusted.clone())

@@ -312,7 +312,7 @@ impl Manager<'_> {
             return;
         }
         state.enforced =
-            Some(until).filter(|_| !tasks.is_empty() && tasks.iter().all(|it| it.is_running));
+            (!tasks.is_empty() && tasks.iter().all(|it| it.is_running)).then_some(until);
         // An at-most-once task has a lease of its own, which this one must not extend.
         for user in tasks
             .iter()

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bollard::errors::Error;
 use bollard::query_parameters::{CreateContainerOptions, StartContainerOptions};
 use starling_runner::launch::Launch;
 use starling_runner::protocol::clip;
@@ -200,11 +199,8 @@ impl Worker {
             .start_container(&self.name, None::<StartContainerOptions>)
             .await;
         match started {
-            Ok(()) => Ok(()),
-            // Already started by an earlier attempt.
-            Err(Error::DockerResponseServerError {
-                status_code: 304, ..
-            }) => Ok(()),
+            // An earlier attempt may have started it.
+            Ok(_) => Ok(()),
             Err(error) => Err(networks::explain(&error, &container.runtime)),
         }
     }

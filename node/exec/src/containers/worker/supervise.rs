@@ -77,8 +77,8 @@ impl Worker {
                         self.request_stop(Outcome::Failed(update.reason));
                     }
                 }
-                never = &mut resizing, if news.is_none() => match never {},
-                never = &mut naming, if news.is_none() => match never {},
+                never = &mut resizing, if news.is_none() => never,
+                never = &mut naming, if news.is_none() => never,
                 () = due(self.kill_at), if self.has_signalled => {
                     self.kill_at = None;
                     exits::signal(client, &self.name, "SIGKILL").await;

@@ -1,7 +1,5 @@
 //! HTTP/2, and the details of HTTP/1.
 
-use std::convert::Infallible;
-
 use axum::body::Body;
 use futures::channel::mpsc;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -47,7 +45,7 @@ async fn grpc_streams_in_both_directions_and_ends_with_trailers() {
             let body = request
                 .into_body()
                 .with_trailers(async { Some(Ok(trailers)) });
-            Ok::<_, Infallible>(Response::new(body))
+            Ok::<_, !>(Response::new(body))
         });
         let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
         let _ = server.serve_connection(TokioIo::new(stream), service).await;
@@ -55,7 +53,7 @@ async fn grpc_streams_in_both_directions_and_ends_with_trailers() {
     let mut grpc = route("app=80");
     grpc.options.protocol = Protocol::H2c;
     let at = serve_routes(task(echo).await, vec![grpc]).await;
-    let (messages, body) = mpsc::unbounded::<Result<Frame<Bytes>, Infallible>>();
+    let (messages, body) = mpsc::unbounded::<Result<Frame<Bytes>, !>>();
     let request = Request::post("http://app/echo").header("te", "trailers");
     let request = request.header("content-type", "application/grpc");
     let request = request.body(Body::new(StreamBody::new(body))).unwrap();
