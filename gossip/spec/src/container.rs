@@ -214,7 +214,7 @@ impl Container {
 }
 
 /// Removes repeated and trailing slashes from an absolute path.
-fn clean_path(path: &str) -> String {
+pub(crate) fn clean_path(path: &str) -> String {
     let parts = path.split('/').filter(|part| !["", "."].contains(part));
     format!("/{}", parts.collect::<Vec<_>>().join("/"))
 }

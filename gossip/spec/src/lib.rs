@@ -14,6 +14,7 @@ pub use image::registry_host;
 pub mod items;
 pub mod job;
 pub mod labels;
+pub mod local_data;
 pub mod metric;
 mod mount;
 pub mod options;

@@ -7,6 +7,7 @@ use starling_types::ids::{JobId, NodeId};
 use starling_types::newer::extensible;
 
 use crate::error::SpecError;
+use crate::job::JobSpec;
 pub use times::Times;
 
 /// Maximum length of a cron expression or time zone name, in bytes.
@@ -91,4 +92,16 @@ pub struct RunOf {
     /// The run's node, if the schedule starts a run on every node.
     #[serde(rename = "n", default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
+}
+
+/// The name of the scheduled job that started a run, whose record may have expired. Empty if it had no name, or if
+/// `run` is not a run.
+pub fn schedule_name(run: &JobSpec) -> &str {
+    let name = match run.run_of {
+        None => None,
+        Some(RunOf { node: None, .. }) => Some(run.name.as_str()),
+        Some(_) => run.name.rsplit_once('@').map(|(name, _)| name),
+    };
+    let name = name.and_then(|name| name.rsplitn(3, '-').nth(2));
+    name.unwrap_or_default()
 }

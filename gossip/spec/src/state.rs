@@ -117,23 +117,31 @@ impl JobSpec {
             .any(|mount| mount.overlaps(Path::new(path)))
     }
 
-    /// Whether an anonymous volume at this path would be state. Several replicas have one each, and choose availability.
-    /// So does a job whose named volumes are copied in order to move.
-    pub fn keeps_anonymous_volume(&self, path: &str) -> bool {
+    /// Whether its anonymous volumes are state. Several replicas have one each, and choose availability. So does a job
+    /// whose named volumes are copied in order to move.
+    pub fn keeps_anonymous_volumes(&self) -> bool {
         let most = self
             .sizing
             .count
             .map_or(Some(self.count), |range| range.max);
-        let is_unmounted = self.container.as_ref().is_some_and(|container| {
-            let declared = [path.to_owned()];
-            container.anonymous_volumes(&declared).contains(path)
-        });
         self.may_have_local_data()
             && self.schedule.is_none()
             && self.run_of.is_none()
             && most.is_some_and(|most| most <= 1)
             && self.volume_copies.is_empty()
-            && is_unmounted
+    }
+
+    /// Whether an anonymous volume at this path would be state.
+    pub fn keeps_anonymous_volume(&self, path: &str) -> bool {
+        self.keeps_anonymous_volumes() && self.leaves_unmounted(path)
+    }
+
+    /// Whether its container has an anonymous volume at this path, if its image declares one.
+    pub(crate) fn leaves_unmounted(&self, path: &str) -> bool {
+        self.container.as_ref().is_some_and(|container| {
+            let declared = [path.to_owned()];
+            container.anonymous_volumes(&declared).contains(path)
+        })
     }
 
     /// Whether tasks of the two jobs on one node would use the same data: a named volume that must not be lost, or a

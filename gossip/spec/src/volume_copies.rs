@@ -170,7 +170,7 @@ impl crate::JobSpec {
         self.group.writes_in_minority = writes;
     }
 
-    /// The volumes with the option `copies=0`.
+    /// The volumes with the option `copies=0`. See [`Self::volumes_listed`] for anonymous ones.
     pub fn volumes_without_copies(&self) -> &[String] {
         &self.group.without_copies
     }
@@ -183,7 +183,7 @@ impl crate::JobSpec {
         self.group.without_copies = declined.map(|(name, _)| name).collect();
     }
 
-    /// The volumes with the option `backup=false`.
+    /// The volumes with the option `backup=false`. See [`Self::volumes_listed`] for anonymous ones.
     pub fn volumes_without_backup(&self) -> &[String] {
         &self.group.without_backup
     }

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use starling_types::ids::NodeId;
 
+use crate::local_data::plain_name;
+
 /// Maximum number of volumes in one message.
 pub const MAX_HOMES: usize = 256;
 /// Maximum length of a volume name, in bytes.
@@ -14,6 +16,11 @@ pub fn is_name(text: &str) -> bool {
     (2..=MAX_NAME).contains(&text.len())
         && text.starts_with(word)
         && text.chars().all(|c| word(c) || "_.-".contains(c))
+}
+
+/// The name under which a node keeps data that no longer counts. `term` is the volume's present one.
+pub fn leftover_name(volume: &str, term: u32) -> String {
+    format!("{}.before-{}", plain_name(volume), term.saturating_add(1))
 }
 
 /// The node that stores a volume's data. Of two entries for one volume, the greater (term, node) wins.

@@ -21,7 +21,7 @@ pub use starling_spec::{
     outcome, publish, readiness, route, runtime, runtime_options, schedule, secrets, update, vm,
     volume_copies, volumes,
 };
-pub use starling_spec::{options, registry_host, sharing::SetMember, update_options};
+pub use starling_spec::{local_data, options, registry_host, sharing::SetMember, update_options};
 pub use starling_types::{
     Aged, CodecError, ContainerRuntime, Digest, Ed25519, Freshness, IdError, JobId, Load,
     MAX_FRAME, NodeId, NodeStatic, Observation, ObservationError, OpenObservation, OpenRecord,

@@ -58,7 +58,7 @@ pub struct RuntimeRequest {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub security: Vec<String>,
     /// Container paths at which each replica gets an anonymous volume. The volume is retained across restarts and
-    /// updates on the same node. Default: none.
+    /// updates on the same node. A path may have the options `copies=0` and `backup=false`, as in `/cache:copies=0`. Default: none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub own_volumes: Vec<String>,
     /// Devices to request from a driver of the container runtime, such as GPUs. Default: none.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use starling_api::{Client, NodeRef, NodeState, VolumeList, VolumeStatus};
-use starling_spec::volumes::is_name;
+use starling_spec::local_data::is_host_path;
 
 use crate::error::CliError;
 use crate::output;
@@ -20,7 +20,7 @@ fn on_node<'a>(all: &'a VolumeList, node: &NodeRef) -> Vec<&'a VolumeStatus> {
     let is_silent = all.silent.iter().any(|it| it.id == node.id);
     let volumes = all.items.iter().filter(|volume| {
         let is_known = !is_silent && volume.node_state == Some(NodeState::Alive);
-        let belongs = is_name(&volume.name) && volume.wanted_copies == 0 && !volume.movable;
+        let belongs = !is_host_path(&volume.name) && volume.wanted_copies == 0 && !volume.movable;
         volume.node.id == node.id && !(is_known && belongs)
     });
     volumes.collect()
@@ -31,8 +31,8 @@ fn obstacle(volume: &VolumeStatus) -> Option<String> {
     let name = &volume.name;
     let error = volume.unavailable.as_ref().or(volume.last_error.as_ref());
     let text = match error {
-        _ if !is_name(name) => format!(
-            "is a host path or an anonymous volume; after copying its data, run `starling volume adopt {name} NODE --force`"
+        _ if is_host_path(name) => format!(
+            "is a host path; after copying its data, run `starling volume adopt {name} NODE --force`"
         ),
         _ if !volume.movable => format!(
             "belongs to a job that names the node or has other data there; \

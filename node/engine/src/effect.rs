@@ -137,6 +137,13 @@ pub enum Effect {
 /// An operation on the data of volumes. Most are answered by [`VolumeEvent`](crate::VolumeEvent)s.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VolumeEffect {
+    /// From now on, this name stands for an anonymous volume that the task has. Not answered.
+    Name {
+        /// The name of the volume's row.
+        volume: String,
+        /// The task, which is running.
+        task: TaskId,
+    },
     /// Inspect a volume on disk, and give it an identity if it has none. Answered by `Checked`.
     Check {
         /// The volume's name.

@@ -74,4 +74,3 @@ pub use proofs::{ClaimProof, ProofError};
 pub use ranking::{Choice, Ranking};
 pub use saved::SyntheticState;
 pub use saved::{Origin, Saved, SavedError, StateSummary};
-pub use volumes::local_data::{LocalData, LocalKind, is_local_data, state_path_names};

@@ -1,6 +1,6 @@
 //! The names and IDs of a schedule's runs.
 
-pub use starling_wire::schedule::Times;
+pub use starling_wire::schedule::{Times, schedule_name};
 use starling_wire::{JobId, JobSpec, RunOf};
 
 /// The name of a run: `NAME-DATE-TIME`, followed by `@NODE` if each node has its own run.
@@ -13,18 +13,6 @@ pub(crate) fn run_name(schedule: &str, stamp: &str, host: Option<&str>) -> Strin
         Some(host) => format!("{name}@{host}"),
         None => name,
     }
-}
-
-/// The name of the scheduled job that started a run, whose record may have expired. Empty if it had no name, or if
-/// `run` is not a run.
-pub fn schedule_name(run: &JobSpec) -> &str {
-    let name = match run.run_of {
-        None => None,
-        Some(RunOf { node: None, .. }) => Some(run.name.as_str()),
-        Some(_) => run.name.rsplit_once('@').map(|(name, _)| name),
-    };
-    let name = name.and_then(|name| name.rsplitn(3, '-').nth(2));
-    name.unwrap_or_default()
 }
 
 /// The spec that the runs of a scheduled job have in common.

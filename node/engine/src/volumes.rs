@@ -15,8 +15,8 @@ use std::time::Duration;
 use starling_gossip::Gossip;
 use starling_sorted::SortedMap;
 use starling_wire::jobs::JobMessage;
-use starling_wire::volumes::MAX_HOMES;
-use starling_wire::volumes::MAX_NAME;
+use starling_wire::local_data::{is_anonymous, is_host_path};
+use starling_wire::volumes::{MAX_HOMES, MAX_NAME, leftover_name};
 use starling_wire::{JobSpec, NodeId, StaticHash, Time, VolumeCopy, VolumeHome};
 
 use crate::job::Job;
@@ -160,8 +160,24 @@ impl Volumes {
             return Vec::new();
         }
         let ties = local_data::ties(spec, rows, self.has_named_home(spec)).into_iter();
-        let ties = ties.filter(|(name, _)| has_one_replica || !local_data::is_anonymous(name));
+        let ties = ties.filter(|(name, _)| has_one_replica || !is_anonymous(name));
         ties.map(|(_, home)| home).collect()
+    }
+
+    /// The anonymous volumes of this node that a job's tasks may mount.
+    pub(crate) fn anonymous_of(&self, spec: &JobSpec) -> Vec<&str> {
+        let rows = local_data::in_scope(&self.local.all, spec).into_iter();
+        let names = rows.map(|(name, _)| name);
+        names
+            .filter(|name| is_anonymous(name) && spec.uses_volume(name))
+            .collect()
+    }
+
+    /// The volumes whose data a task of this job would continue with on this node.
+    pub(crate) fn kept_by<'a>(&'a self, spec: &'a JobSpec) -> Vec<&'a str> {
+        let mut anonymous = self.anonymous_of(spec);
+        anonymous.retain(|name| spec.keeps_as_anonymous(name));
+        spec.kept_volumes().chain(anonymous).collect()
     }
 
     /// The homes of all state that binds a job's tasks: named volumes, host paths and anonymous volumes.
@@ -190,8 +206,8 @@ impl Volumes {
 
     /// Whether tasks that use one of these volumes have to wait.
     pub(crate) fn is_reserved(&self, spec: &JobSpec, now: Time) -> bool {
-        let is_reserved = |name: &str| self.is_reserved_volume(name, now);
-        !self.reserved.is_empty() && spec.named_volumes().any(is_reserved)
+        let mut reserved = self.reserved.iter();
+        reserved.any(|(name, until)| *until > now && spec.uses_volume(name))
     }
 
     pub(crate) fn is_reserved_volume(&self, volume: &str, now: Time) -> bool {
@@ -355,7 +371,7 @@ impl Volumes {
         let host = &gossip.my_fixed().name;
         let remedy = if self.all_copies_of(name).next().is_some() {
             format!("restore a copy with `starling volume promote {name} {host}`")
-        } else if local_data::is_local_data(name) {
+        } else if is_host_path(name) {
             format!("start empty with `starling volume forget {name}`")
         } else {
             format!(
@@ -368,8 +384,8 @@ impl Volumes {
     }
 
     /// The first volume of a job that is unavailable on this node, and the reason.
-    pub(crate) fn unavailable_for<'a>(&self, spec: &'a JobSpec) -> Option<(&'a str, String)> {
-        let mut names = spec.kept_volumes();
+    pub(crate) fn unavailable_for<'a>(&'a self, spec: &'a JobSpec) -> Option<(&'a str, String)> {
+        let mut names = self.kept_by(spec).into_iter();
         names.find_map(|name| Some((name, self.unavailable(name)?)))
     }
 
@@ -389,10 +405,10 @@ impl Volumes {
         (now.since(*at) < REFUSAL_BACKOFF).then_some(reason)
     }
 
-    /// The name under which this node keeps data of a volume that no longer counts. The number is the next term.
+    /// The name under which this node keeps data of a volume that no longer counts.
     pub(crate) fn aside_name(&self, volume: &str) -> String {
         let term = self.get(volume).map_or(0, |home| home.term);
-        format!("{volume}.before-{}", term.saturating_add(1))
+        leftover_name(volume, term)
     }
 
     /// A checksum of the table.

@@ -88,12 +88,12 @@ pub(crate) fn take_backup_options(volumes: &mut [String]) -> Result<Vec<String>,
         else {
             continue;
         };
-        if !starling_spec::volumes::is_name(name)
+        if !(starling_spec::volumes::is_name(name) || source == name)
             || !["backup=true", "backup=false"].contains(&option)
         {
             return Err(ApiError::invalid(
                 "volumes",
-                "`backup` has an unknown value, or is not on a named volume",
+                "`backup` has an unknown value, or is not on a volume",
                 "write NAME:/PATH:backup=false",
             ));
         }
@@ -119,7 +119,7 @@ pub(crate) fn add_backup_options(names: &[String], volumes: &mut [String]) {
 
 #[cfg(test)]
 mod tests {
-    use starling_api::JobRequest;
+    use starling_api::{JobRequest, RuntimeRequest};
 
     use super::super::{request_from_spec, spec_from_request};
 
@@ -134,6 +134,26 @@ mod tests {
         assert_eq!(spec.volumes_without_copies(), ["db"]);
         assert_eq!(request_from_spec(&spec).volumes, ["db:copies=0"]);
         assert!(spec_from_request(request("db:copies=0,lost_after=1m")).is_err());
+    }
+
+    #[test]
+    fn an_anonymous_volume_can_only_decline_its_copy_and_its_backup() {
+        let request = |volume: &str| JobRequest {
+            name: Some("db".into()),
+            image: Some("db:1".into()),
+            engine: Some(RuntimeRequest {
+                own_volumes: vec![volume.into()],
+                ..RuntimeRequest::default()
+            }),
+            ..JobRequest::new(["true"])
+        };
+        let declined = request("/data/:copies=0,backup=false");
+        let spec = spec_from_request(declined.clone()).unwrap();
+        for list in [spec.volumes_without_copies(), spec.volumes_without_backup()] {
+            assert_eq!(spec.volumes_listed(list), ["db:volume:/data"]);
+        }
+        assert_eq!(request_from_spec(&spec).engine, declined.engine);
+        assert!(spec_from_request(request("/data:copies=1")).is_err());
     }
 
     #[test]

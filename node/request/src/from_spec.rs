@@ -111,6 +111,10 @@ pub fn request_from_spec(spec: &JobSpec) -> JobRequest {
     let mut policies = copies::policies(spec);
     copies::into_request(&mut policies, spec.writes_in_minority(), &mut job.volumes);
     copies::add_backup_options(spec.volumes_without_backup(), &mut job.volumes);
+    if let Some(engine) = &mut job.engine {
+        copies::into_request(&mut policies, false, &mut engine.own_volumes);
+        copies::add_backup_options(spec.volumes_without_backup(), &mut engine.own_volumes);
+    }
     (job.init_steps, job.sidecars) = group::into_request(spec, &mut policies);
     job
 }

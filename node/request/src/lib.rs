@@ -69,8 +69,12 @@ pub fn spec_from_request(mut request: JobRequest) -> Result<JobSpec, ApiError> {
 fn convert(mut job: JobRequest) -> Result<JobSpec, ApiError> {
     let cpu_range = cpu_range(job.cpu.as_ref())?;
     let memory_range = memory_range(job.memory.as_ref())?;
-    let without_backup = copies::take_backup_options(&mut job.volumes)?;
-    let (volume_copies, writes_in_minority) = copies::from_request(&mut job.volumes)?;
+    let mut without_backup = copies::take_backup_options(&mut job.volumes)?;
+    let (mut volume_copies, writes_in_minority) = copies::from_request(&mut job.volumes)?;
+    if let Some(engine) = &mut job.engine {
+        without_backup.extend(copies::take_backup_options(&mut engine.own_volumes)?);
+        volume_copies.extend(copies::from_request(&mut engine.own_volumes)?.0);
+    }
     let container = container::take_container(&mut job)?;
     let cpu = job.cpu.as_ref().filter(|_| cpu_range.is_none());
     let cpu = cpu.map(|cpu| cpu.cpu_millis("cpu")).transpose()?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use starling_wire::jobs::Progress;
+use starling_wire::local_data::{LocalData, LocalKind};
 use starling_wire::{
     Container, ContainerRuntime, Epoch, Health, JobSpec, Outcome, Restart, Step, TaskId,
 };
@@ -185,6 +186,8 @@ pub struct Allocation {
 
 /// Label of a container whose anonymous volumes are kept. The value is `PROJECT/NAME`, or empty outside a project.
 pub const SERVICE_LABEL: &str = "starling.keep-volumes";
+/// Label of a container whose anonymous volumes are its job's state. The value is the name of their rows, without a path.
+pub const ROWS_LABEL: &str = "starling.volume-rows";
 /// Label with the ID of the job that the container's job replaces.
 pub const REPLACES_LABEL: &str = "starling.replaces";
 /// The variable that describes a group of processes to its supervisor.
@@ -231,6 +234,10 @@ impl Launch {
         if let Some(container) = &mut self.container {
             let labels = &mut container.runtime.labels;
             labels.insert(SERVICE_LABEL.to_owned(), service);
+            if spec.keeps_anonymous_volumes() {
+                let rows = LocalData::of(spec, LocalKind::Anonymous, "");
+                labels.insert(ROWS_LABEL.to_owned(), rows.name());
+            }
             let replaces = spec.replaces.map(|job| job.to_string());
             labels.extend(replaces.map(|job| (REPLACES_LABEL.to_owned(), job)));
         }

@@ -43,7 +43,7 @@ mod world;
 pub(crate) use backups::Backup;
 pub use declared::{BROKEN, UNFETCHABLE};
 pub use disk::{Condition, Disk};
-pub use execute::{Durations, End, IMAGE_VOLUME, Runs, SLOW_STOP};
+pub use execute::{Durations, End, IMAGE_VOLUME, Runs, SLOW_STOP, anonymous_volume};
 pub use lan::Lan;
 pub use machine::{Machine, Machines};
 pub use network::Network;

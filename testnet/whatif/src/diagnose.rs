@@ -323,9 +323,7 @@ pub(crate) fn unmet_constraints(job: &Job, remaining: &[&Machine]) -> Option<Dia
             let node = pin.values.join(", ");
             return Some((
                 Cause::NoCopy,
-                format!(
-                    "its data is in a host path or an anonymous volume on {node}, which has no copy"
-                ),
+                format!("its data is in a host path on {node}, which has no copy"),
                 "keep the data in a named volume with `copies=1,lost_after=10m`".to_owned(),
             ));
         }

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use starling_api::JobSummary;
-use starling_engine::{Command, Engine, LocalData, LocalKind};
+use starling_engine::{Command, Engine};
 use starling_gossip::MemberState;
 use starling_http::Backend as _;
 use starling_sorted::SortedMap;
 use starling_wire::JobId;
+use starling_wire::local_data::{LocalData, is_anonymous};
 use tokio::time::Instant;
 
 use crate::Cluster;
@@ -20,11 +21,8 @@ const INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_s
 fn own_rows(engine: &Engine) -> Vec<String> {
     let me = Some(engine.gossip().me());
     let own = engine.volumes().filter(|home| home.node == me);
-    let is_anonymous = |name: &String| {
-        LocalData::parse(name).is_some_and(|data| data.kind == LocalKind::Anonymous)
-    };
     own.map(|home| home.volume.clone())
-        .filter(is_anonymous)
+        .filter(|name| is_anonymous(name))
         .collect()
 }
 

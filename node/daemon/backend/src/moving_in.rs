@@ -12,12 +12,13 @@ use futures::future::join_all;
 use starling_api::{ApiError, StoppedContainer, codes};
 use starling_engine::declared::name_of;
 use starling_engine::trust::could_run;
-use starling_engine::{Command, Engine, LocalData};
+use starling_engine::{Command, Engine};
 use starling_peer::{Inheritance, VolumeRequest};
 use starling_placement::Constraint;
 use starling_sorted::{SortedMap, SortedSet};
 use starling_spawn::spawn_blocking;
 use starling_views::views::node_ref;
+use starling_wire::local_data::LocalData;
 use starling_wire::{JobId, JobSpec, NodeId, Restart};
 use tokio::time::{Instant, sleep, timeout};
 

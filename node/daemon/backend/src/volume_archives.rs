@@ -8,7 +8,7 @@ use starling_peer::call;
 use starling_peer::content::ArchiveRequest;
 use starling_peer::until_silent;
 use starling_volumes::PEER_TIMEOUT;
-use starling_wire::volumes::is_name;
+use starling_wire::local_data::is_volume;
 use starling_wire::{Digest, NodeId};
 
 use super::job_logs::parse;
@@ -34,7 +34,7 @@ impl Cluster {
         volume: String,
         request: ExportVolume,
     ) -> Result<ItemStream<ArchiveProgress>, ApiError> {
-        if !is_name(&volume) {
+        if !is_volume(&volume) {
             return Err(ApiError::not_found("volume", &volume));
         }
         let me = parse(&self.me)?;
@@ -60,7 +60,7 @@ impl Cluster {
         let content = content.ok_or_else(|| ApiError::not_found("content", &request.content))?;
         // Before any refusal, so that an unused archive does not occupy the cache.
         let hold = self.contents.store().hold_transient(content);
-        if !is_name(&volume) {
+        if !is_volume(&volume) {
             let remedy = "use at least two letters, digits, `_`, `.` and `-`, and begin with a letter or digit";
             return Err(ApiError::invalid("name", "invalid volume name", remedy));
         }

@@ -193,8 +193,8 @@ impl Cluster {
             node,
             node_state,
         } = self.local.volume(name).await?;
-        if starling_engine::is_local_data(&name) {
-            let text = format!("{name} is no named volume, and cannot be copied");
+        if starling_wire::local_data::is_host_path(&name) {
+            let text = format!("{name} is a host path, and cannot be copied");
             return Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy(format!(
                 "stop its job, copy the data yourself, and run `starling volume adopt {name} NODE --force`"
             )));

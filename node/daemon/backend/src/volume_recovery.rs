@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use starling_api::{AdoptVolume, ApiError, PromoteVolume, VolumeStatus, VolumeView, codes};
-use starling_engine::{Command, is_local_data};
+use starling_engine::Command;
 use starling_http::VolumeChange;
 use starling_peer::call;
 use starling_sorted::Order as _;
 use starling_wire::NodeId;
-use starling_wire::volumes::is_name;
+use starling_wire::local_data::{is_host_path, is_volume, plain_name};
 use tokio::time::{Instant, sleep};
 
 use super::job_logs::parse;
@@ -43,7 +43,7 @@ impl NodeService {
         volume: String,
         force: bool,
     ) -> Result<VolumeView, ApiError> {
-        if is_local_data(&volume) {
+        if is_host_path(&volume) {
             // Only the user knows whether the data is here. A mistyped name must not become a row.
             let name = volume.clone();
             let is_known =
@@ -54,7 +54,7 @@ impl NodeService {
             self.command(Command::AdoptVolume(volume.clone())).await?;
             return self.volume(&volume).await;
         }
-        if !is_name(&volume) {
+        if !is_volume(&volume) {
             return Err(ApiError::not_found("volume", &volume));
         }
         let me = self.read(|engine| engine.gossip().me().to_string()).await?;
@@ -189,7 +189,8 @@ impl Cluster {
     async fn next_home(&self, volume: &str) -> Result<Option<NodeId>, ApiError> {
         let jobs = self.take_snapshot().await?.jobs.into_iter();
         let specs = jobs.filter_map(|job| starling_request::spec_from_request(job.spec).ok());
-        let users = specs.filter(|spec| spec.kept_volumes().any(|name| name == volume));
+        let name = plain_name(volume);
+        let users = specs.filter(|spec| spec.keeps_volume(&name));
         let largest =
             users.max_by_key(|it| (!it.volume_copies.is_empty(), it.need.cpu, it.need.memory));
         let Some(spec) = largest else {
@@ -244,7 +245,7 @@ fn protect_home(status: &VolumeStatus, force: bool) -> Result<(), ApiError> {
     }
     let (name, home) = (&status.name, status.node.label());
     let text = format!("{home} is reachable and has the current data of volume {name}");
-    let remedy = match is_local_data(name) {
+    let remedy = match is_host_path(name) {
         true => "stop its job, copy the data to the other node, and add --force".to_owned(),
         false => format!(
             "move it with `starling volume copy {name} NODE --move`, or set that data aside with --force"

@@ -11,6 +11,7 @@ use starling_peer::VolumeRequest;
 use starling_sorted::Order as _;
 use starling_views::{views, volumes};
 use starling_wire::NodeId;
+use starling_wire::local_data::plain_name;
 
 use super::node_service::NodeService;
 use crate::Cluster;
@@ -67,8 +68,10 @@ fn node_volumes(engine: &Engine, on_disk: &BTreeSet<String>) -> NodeVolumes {
     };
     let aside = on_disk.iter().filter_map(|name| {
         let (volume, _) = parse_leftover(name)?;
-        let is_known = engine.volumes().any(|home| home.volume == volume);
-        (is_known && !is_in_use(name)).then_some((volume, name.as_str()))
+        let home = engine
+            .volumes()
+            .find(|home| plain_name(&home.volume) == volume)?;
+        (!is_in_use(name)).then_some((home.volume.as_str(), name.as_str()))
     });
     let stale = engine
         .stale_volumes()

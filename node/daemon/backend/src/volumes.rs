@@ -1,14 +1,15 @@
-//! Inspecting and deleting named volumes. Requests are forwarded to the volume's home.
+//! Inspecting and deleting volumes. Requests are forwarded to the volume's home.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_api::{ApiError, JobState, NodeState, VolumeDetail, VolumeUser, VolumeView, codes};
-use starling_engine::{Command, Engine, LocalData, LocalKind, is_local_data};
+use starling_engine::{Command, Engine};
 use starling_http::Backend as _;
 use starling_peer::{VolumeRequest, call};
 use starling_request::spec_from_request;
 use starling_views::volumes;
+use starling_wire::local_data::is_host_path;
 
 use super::job_logs::parse;
 use super::lifecycle::{impossible, name_of};
@@ -70,7 +71,7 @@ impl NodeService {
 
     pub(crate) async fn volume_use(&self, volume: String) -> Result<VolumeUse, ApiError> {
         self.volume(&volume).await?;
-        let size = match is_local_data(&volume) {
+        let size = match is_host_path(&volume) {
             true => None,
             false => self.volumes.size(&volume).await,
         };
@@ -79,46 +80,16 @@ impl NodeService {
         Ok(VolumeUse { size, tasks })
     }
 
-    /// Deletes an anonymous volume. A host path belongs to the user.
-    async fn remove_local_data(&self, data: LocalData<'_>) -> Result<(), ApiError> {
-        let name = data.name();
-        if data.kind == LocalKind::HostPath {
-            return Err(impossible(
-                format!("{} is a host path, which Starling never deletes", data.path),
-                format!(
-                    "to give its data up, stop the job and run `starling volume forget {name}`"
-                ),
-            ));
-        }
-        let volume = name.clone();
-        let users = self
-            .read(move |engine| volumes::users(engine, &volume))
-            .await?;
-        if let Some(user) = users.first() {
-            return Err(impossible(
-                format!("volume {name} is used by task {}", user.task),
-                format!("stop the job {} first", user.name),
-            ));
-        }
-        let service = format!("{}/{}", data.project, data.job);
-        let containers = self.volume_transfers.executor.containers();
-        let removed = containers
-            .remove_anonymous_volume(&service, data.path)
-            .await;
-        removed.map_err(|error| {
-            ApiError::new(
-                codes::STORAGE,
-                format!("cannot delete volume {name}: {error}"),
-            )
-        })?;
-        self.command(Command::ForgetVolume(name)).await.map(drop)
-    }
-
     /// Deletes a volume of this node that no task uses.
     pub(crate) async fn remove_volume(&self, volume: String) -> Result<(), ApiError> {
         self.volume(&volume).await?;
-        if let Some(data) = LocalData::parse(&volume) {
-            return self.remove_local_data(data).await;
+        if is_host_path(&volume) {
+            return Err(impossible(
+                format!("{volume} is a host path, which Starling never deletes"),
+                format!(
+                    "to give its data up, stop the job and run `starling volume forget {volume}`"
+                ),
+            ));
         }
         let reserve = |span| Command::ReserveVolume {
             volume: volume.clone(),
@@ -174,7 +145,7 @@ impl Cluster {
         let jobs = self.jobs().await?.items.into_iter();
         for job in jobs.filter(|it| !force && it.state == JobState::Active && it.running == 0) {
             let spec = spec_from_request(self.job(job.id.parse()?, false).await?.spec);
-            if spec.is_ok_and(|it| it.kept_volumes().any(|name| name == volume)) {
+            if spec.is_ok_and(|it| it.keeps_volume(volume)) {
                 let name = name_of(&job);
                 return Err(impossible(
                     format!("volume {volume} belongs to the active job {name}"),

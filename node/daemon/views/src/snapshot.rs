@@ -10,12 +10,13 @@ use starling_api::whatif::{
 };
 use starling_api::{LinkRoute, NodeRef};
 use starling_engine::trust::{isolation_constraint, ungranted};
-use starling_engine::{Engine, Job, JobState, Task, TaskState, is_local_data};
+use starling_engine::{Engine, Job, JobState, Task, TaskState};
 use starling_gossip::{Gossip, MemberState, SITE_LABEL, is_public};
 use starling_net::{PeerStatus, Route};
 use starling_placement::fairness::DEFAULT_WEIGHT;
 use starling_request::{host_paths, scheduling_request, snapshot_needs};
 use starling_sorted::{Order as _, SortedMap, SortedSet};
+use starling_wire::local_data::{is_anonymous, is_host_path, plain_name};
 use starling_wire::{NodeId, NodeStatic, Pull, Time};
 
 /// Maximum round-trip time of a link that gossip has measured as near. A single ping on a busy node may take longer.
@@ -147,9 +148,14 @@ fn job_of(engine: &Engine, job: &Job) -> SnapshotJob {
     }
     // A snapshot has no host paths, so the job names the node that has its data.
     let homes = engine.homes_of(&job.spec, job.has_one_replica());
-    let local_data = homes.iter().find(|home| is_local_data(&home.volume));
+    let local_data = homes.iter().find(|home| is_host_path(&home.volume));
     spec.constraints
         .extend(local_data.map(|home| format!("name={}", home.host)));
+    // It has no images either, so anonymous volumes become named ones.
+    for home in homes.iter().filter(|home| is_anonymous(&home.volume)) {
+        let name = plain_name(&home.volume);
+        spec.volumes.push(format!("{name}:/volumes/{name}"));
+    }
     if job.update.released > 0 || job.tasks.iter().any(|task| task.epoch != 0) {
         spec.after.clear();
     }
@@ -344,10 +350,10 @@ fn merge_jobs(mut jobs: Vec<(Time, u32, SnapshotJob)>, names: &Names) -> Vec<Sna
 
 fn volumes(engine: &Engine, date: Time, names: &Names) -> Vec<SnapshotVolume> {
     let mut volumes = SortedMap::new();
-    for home in engine.volumes().filter(|home| !is_local_data(&home.volume)) {
+    for home in engine.volumes().filter(|home| !is_host_path(&home.volume)) {
         if let Some(node) = home.node {
             let volume = SnapshotVolume {
-                name: home.volume.clone(),
+                name: plain_name(&home.volume).into_owned(),
                 home: names.get(node).unwrap_or_else(|| home.host.clone()),
                 copies: Vec::new(),
             };

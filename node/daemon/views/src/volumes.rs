@@ -1,8 +1,9 @@
 //! API views of named volumes.
 
 use starling_api::{NodeRef, VolumeCopyView, VolumeUser, VolumeView};
-use starling_engine::{Engine, LocalData};
+use starling_engine::Engine;
 use starling_sorted::{Order as _, SortedMap};
+use starling_wire::local_data::state_path_names;
 use starling_wire::{JobId, JobSpec, VolumeCopy, VolumeHome};
 
 use super::views::state_of;
@@ -65,9 +66,7 @@ pub fn copy(engine: &Engine, copy: &VolumeCopy) -> VolumeCopyView {
 /// The tasks on this node that use a volume.
 pub fn users(engine: &Engine, volume: &str) -> Vec<VolumeUser> {
     let uses = |spec: &JobSpec| {
-        let is_own = |data: LocalData<'_>| data == LocalData::of(spec, data.kind, data.path);
-        spec.named_volumes().any(|name| name == volume)
-            || LocalData::parse(volume).is_some_and(is_own)
+        spec.uses_volume(volume) || state_path_names(spec).iter().any(|name| name == volume)
     };
     let jobs = engine.hosted().filter_map(|hosted| {
         let spec = hosted.spec.filter(|spec| uses(spec))?;

@@ -19,6 +19,7 @@ use starling_spawn::spawn_blocking;
 use starling_transfer::Label;
 use starling_views::volumes;
 use starling_wire::volume_copies::CopyKind;
+use starling_wire::volumes::leftover_name;
 use starling_wire::{Digest, NodeId, codec};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -502,7 +503,7 @@ impl VolumeTransfers {
                 .map(|home| home.term)
         };
         let term = self.handle.read(term).await?.unwrap_or(0);
-        let aside = format!("{volume}.before-{}", term.saturating_add(1));
+        let aside = leftover_name(volume, term);
         let in_engine = *kind == VolumeKind::Container;
         let holes = if in_engine { Holes::Fill } else { Holes::Keep };
         let store = self.store().clone();

@@ -204,7 +204,8 @@ impl Capture<'_> {
         for (volume, name) in self.volumes.iter().enumerate() {
             let id = |in_engine| PartId { volume, in_engine };
             let directory = self.service.data.directory(name);
-            let in_engine = containers.volume_mountpoint(name).await;
+            let stored = containers.stored_name(name);
+            let in_engine = containers.volume_mountpoint(&stored).await;
             let in_engine = in_engine
                 .map_err(|error| CaptureError::Engine(error.to_string()))?
                 .is_some();
@@ -214,7 +215,7 @@ impl Capture<'_> {
                 None => return Err(CaptureError::NoData(name.clone())),
             }
             if in_engine {
-                match containers.readable_volume(name).await {
+                match containers.readable_volume(&stored).await {
                     Some(directory) => self.add_snapshot(id(true), directory, Holes::Fill).await?,
                     None => self.exported.push(id(true)),
                 }
@@ -341,7 +342,8 @@ impl Capture<'_> {
         let mut parts = Vec::new();
         for id in &self.exported {
             let containers = self.service.executor.containers();
-            let mut archive = containers.volume_archive(&self.volumes[id.volume]);
+            let mut archive =
+                containers.volume_archive(&containers.stored_name(&self.volumes[id.volume]));
             if self.idle == IdleFiles::Stored {
                 let content = self.service.contents.import(archive, 0).await;
                 parts.push((*id, self.hold(*id, content.map_err(CaptureError::Engine)?)));
@@ -392,10 +394,7 @@ impl Capture<'_> {
 
 /// The unfinished tasks on this node that use any of these volumes.
 fn users(engine: &Engine, volumes: &[String]) -> Vec<(TaskId, Epoch)> {
-    let uses = |spec: &JobSpec| {
-        spec.named_volumes()
-            .any(|name| volumes.iter().any(|volume| volume == name))
-    };
+    let uses = |spec: &JobSpec| volumes.iter().any(|volume| spec.uses_volume(volume));
     let jobs = engine
         .hosted()
         .filter(|hosted| hosted.spec.is_some_and(uses));

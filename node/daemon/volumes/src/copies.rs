@@ -62,6 +62,17 @@ impl VolumeTransfers {
                 );
                 return;
             }
+            // At once, because the next effect may use the name.
+            VolumeEffect::Name { volume, task } => {
+                let named = self
+                    .executor
+                    .containers()
+                    .name_anonymous_volume(&volume, task);
+                if let Err(error) = named {
+                    tracing::warn!(volume, %error, "cannot record the name of an anonymous volume");
+                }
+                return;
+            }
             VolumeEffect::CancelCopy { volume } => return data.cancel(&volume),
             VolumeEffect::Check { volume, in_engine } => {
                 async move { VolumeEvent::Checked(data.check(&volume, in_engine, None).await) }

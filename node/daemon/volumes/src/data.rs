@@ -1,5 +1,5 @@
-//! The data of named volumes on this node: a directory for processes, and a volume of the container runtime. Either may
-//! be missing.
+//! The data of volumes on this node: a directory for processes, and a volume of the container runtime. Either may be
+//! missing. An anonymous volume is stored under another name than the cluster has for it.
 
 mod incomplete;
 
@@ -130,6 +130,17 @@ impl VolumeData {
         transfers.for_each(|(_, transfer)| transfer.cancel());
     }
 
+    pub(crate) fn stored_name(&self, name: &str) -> String {
+        self.executors.containers().stored_name(name)
+    }
+
+    /// Like [`Self::stored_name`], for a volume that is about to get other data.
+    fn name_to_fill(&self, name: &str) -> Result<String, String> {
+        let expected = self.executors.containers().expect_data(name);
+        expected.map_err(|error| error.to_string())?;
+        Ok(self.stored_name(name))
+    }
+
     /// Inspects the directory or container volume with this name.
     pub(crate) async fn check(&self, name: &str, in_engine: bool, stamp: NewStamp) -> VolumeCheck {
         let found = timeout(CHECK_TIMEOUT, self.find(name, in_engine, stamp)).await;
@@ -143,6 +154,7 @@ impl VolumeData {
         in_engine: bool,
         stamp: NewStamp,
     ) -> Result<Option<VolumeContent>, String> {
+        let name = &self.stored_name(name);
         if !in_engine {
             let directory = self.directories.path(name);
             return blocking(move || {
@@ -182,6 +194,9 @@ impl VolumeData {
         // An unresponsive container runtime must not hide the directories.
         let in_engine = timeout(LIST_TIMEOUT, self.executors.containers().volume_names()).await;
         names.extend(in_engine.into_iter().flatten().flatten());
+        let mut rows = self.executors.containers().anonymous_rows();
+        rows.retain(|row| names.contains(&self.stored_name(row)));
+        names.extend(rows);
         Ok(names)
     }
 
@@ -203,6 +218,7 @@ impl VolumeData {
 
     /// Whether the directory or container volume exists and may have files.
     pub async fn has_data(&self, name: &str) -> Result<bool, String> {
+        let name = &self.stored_name(name);
         let mut found = vec![self.find(name, false, None).await?];
         if self
             .executors
@@ -232,6 +248,7 @@ impl VolumeData {
 
     /// Renames the directory and the container volume. `to` must be unused.
     pub async fn rename(&self, from: &str, to: &str) -> Result<(), String> {
+        let (from, to) = (&self.stored_name(from), &self.name_to_fill(to)?);
         let containers = self.executors.containers();
         if containers
             .volume_mountpoint(from)
@@ -248,6 +265,7 @@ impl VolumeData {
 
     /// Deletes the directory and the container volume, where they exist.
     pub async fn discard(&self, name: &str) -> Result<(), String> {
+        let name = &self.stored_name(name);
         // The container volume first, because the runtime may refuse.
         self.executors
             .containers()
@@ -276,7 +294,7 @@ impl VolumeData {
 
     /// The directory of a process volume, if it exists.
     pub(crate) fn directory(&self, name: &str) -> Option<PathBuf> {
-        Some(self.directories.path(name)).filter(|directory| directory.is_dir())
+        Some(self.directories.path(&self.stored_name(name))).filter(|directory| directory.is_dir())
     }
 
     /// The approximate size of a volume in bytes, if it can be counted quickly.
@@ -290,6 +308,7 @@ impl VolumeData {
     }
 
     async fn count_bytes(&self, name: &str, mut left: usize) -> Option<u64> {
+        let name = &self.stored_name(name);
         let engine_folder = self.executors.containers().volume_mountpoint(name).await;
         let directories = [self.directory(name), engine_folder.ok()?];
         let counted = starling_spawn::spawn_blocking(move || {
@@ -301,6 +320,7 @@ impl VolumeData {
 
     /// Deletes a volume and its data. The error is a message for users.
     pub async fn remove(&self, name: &str) -> Result<(), String> {
+        let name = &self.stored_name(name);
         let containers = self.executors.containers();
         let in_engine = containers
             .volume_mountpoint(name)
@@ -323,8 +343,11 @@ impl VolumeData {
         aside: &str,
         archive: impl Read + Send + 'static,
     ) -> Result<(), String> {
-        let (directories, name, aside) =
-            (self.directories.clone(), name.to_owned(), aside.to_owned());
+        let (directories, name, aside) = (
+            self.directories.clone(),
+            self.stored_name(name),
+            aside.to_owned(),
+        );
         blocking(move || directories.replace(&name, &aside, archive)).await
     }
 
@@ -335,7 +358,7 @@ impl VolumeData {
         aside: &str,
         archive: BoxStream<'static, io::Result<Vec<u8>>>,
     ) -> Result<(), String> {
-        let containers = self.executors.containers();
+        let (name, containers) = (&self.name_to_fill(name)?, self.executors.containers());
         let mut previous = None;
         match self.find(name, true, None).await? {
             Some(found) if found.is_empty => containers

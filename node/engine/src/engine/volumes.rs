@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use starling_sorted::map::Values;
 use starling_wire::jobs::JobMessage;
+use starling_wire::local_data::is_anonymous;
 use starling_wire::volume_copies::MAX_COPIES_PER_MESSAGE;
 use starling_wire::{JobId, JobSpec, NodeId, Time, VolumeCopy, VolumeHome};
 
@@ -68,7 +69,7 @@ impl Engine {
         }
     }
 
-    /// The home of each named volume, and of [local data](crate::LocalData). An entry without a node belongs to a volume that was forgotten.
+    /// The home of each named volume, and of [local data](starling_wire::local_data). An entry without a node belongs to a volume that was forgotten.
     pub fn volumes(&self) -> impl Iterator<Item = &VolumeHome> {
         self.volumes.iter()
     }
@@ -165,7 +166,8 @@ impl Engine {
                 is_movable: moving.is_some_and(|group| group.is_movable),
                 is_copied: has_copies && volume.record.copied.is_some(),
                 is_overdue: group.is_some() && !is_default && volume.is_overdue,
-                risk: risk.filter(|_| is_default),
+                // Many images declare a volume that their jobs never write to.
+                risk: risk.filter(|_| is_default && (volume.has_data() || !is_anonymous(name))),
                 is_without_backup: usages
                     .flat_map(|it| &it.without_backup)
                     .any(|it| it == name),

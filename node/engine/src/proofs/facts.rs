@@ -1,12 +1,12 @@
 //! The parts of a job that an admin's signature covers.
 
+use starling_wire::local_data::{LocalData, LocalKind};
 use starling_wire::proofs::{Fingerprint, JobFacts, JobProof};
 use starling_wire::sizing::{AUTO_CPU, AUTO_MEMORY};
 use starling_wire::{JobSpec, Sizing, StaticHash, codec};
 
 use crate::job::Job;
 use crate::schedule::{run_template, schedule_name, template_of};
-use crate::volumes::local_data::{LocalData, LocalKind};
 
 /// Maximum number of volumes that a proof lists.
 pub(super) const MAX_VOLUMES: usize = 64;

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use starling_sorted::{Order as _, SortedMap};
 use starling_wire::quorum::MAX_USAGE_BYTES;
-use starling_wire::{JobSpec, NodeId, Time, VolumeCopy, codec};
+use starling_wire::{Epoch, NodeId, TaskId, Time, VolumeCopy, codec};
 
 use crate::effect::Save;
 use crate::input::{VolumeCheck, VolumeContent};
@@ -140,6 +140,8 @@ impl Seen {
 pub(crate) struct Checks {
     /// Start of the check in progress.
     pub(crate) pending: Option<Time>,
+    /// That check is about other data than the volume has now.
+    pub(crate) is_obsolete: bool,
     /// Start of the last check that was answered.
     pub(crate) last: Option<Time>,
     /// Why that check gave no result.
@@ -181,6 +183,8 @@ pub(crate) struct LocalVolume {
     pub(crate) copy_begun: Option<Time>,
     /// This daemon has begun a copy.
     pub(crate) has_sent: bool,
+    /// The task whose anonymous volume this one is.
+    pub(crate) source: Option<(TaskId, Epoch)>,
 }
 
 impl LocalVolume {
@@ -193,6 +197,26 @@ impl LocalVolume {
         outdated
             .or(checked)
             .or_else(|| self.record.invalid.then_some(Fault::Incomplete))
+    }
+
+    /// Whether the last check found files.
+    pub(crate) fn has_data(&self) -> bool {
+        self.record.seen.iter().flatten().any(|it| it.has_data)
+    }
+
+    /// The volume is now the anonymous volume of this task. That is another one after an update that starts first, or
+    /// after a take-over.
+    pub(crate) fn set_source(&mut self, task: TaskId, epoch: Epoch) {
+        let form = usize::from(true);
+        let pending = self.checks[form].pending;
+        self.source = Some((task, epoch));
+        self.record.seen[form] = Some(Seen::default());
+        self.checks[form] = Checks {
+            pending,
+            is_obsolete: pending.is_some(),
+            was_used: true,
+            ..Checks::default()
+        };
     }
 
     /// Decides whether the data is outdated. If only the record is, a check finds a later stamp.
@@ -346,11 +370,10 @@ impl LocalVolumes {
     }
 
     /// Remembers how a job uses volumes. That replaces the usage of its earlier version, also under another name.
-    pub(crate) fn note_usage(&mut self, spec: &JobSpec, saves: &mut Vec<Save>) {
-        let (key, usage) = Usage::of(spec);
+    pub(crate) fn note_usage(&mut self, (key, usage): (String, Usage), saves: &mut Vec<Save>) {
         let is_known = self.usages.get(&key) == Some(&usage);
         let is_here = usage.volumes.iter().any(|name| self.is_home(name));
-        if is_known || !is_here || !Usage::is_lasting(spec) {
+        if is_known || !is_here {
             return;
         }
         let has_policies = !usage.policies.is_empty();

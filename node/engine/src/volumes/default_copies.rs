@@ -11,7 +11,6 @@ use starling_sorted::{Order as _, SortedSet};
 use starling_wire::{NodeId, StaticHash, Time};
 
 use super::groups::{Group, SharedVolumes};
-use super::local_data::LocalData;
 use super::{Volumes, nodes};
 
 /// Time for which a task runs before the first copy. A database is busiest while it initialises itself.
@@ -67,7 +66,7 @@ impl Volumes {
                     .is_some_and(|it| it.error.is_some())
             };
             let is_obstacle = requested.is_some() && defaults.iter().any(has_error);
-            if hands_over && !defaults.is_empty() && !is_obstacle && self.can_move(&set) {
+            if hands_over && !defaults.is_empty() && !is_obstacle && set.can_follow() {
                 groups.push(set.for_move(requested, defaults));
                 continue;
             }
@@ -78,17 +77,6 @@ impl Volumes {
             }
         }
         groups
-    }
-
-    /// Whether the jobs could follow their volumes. An anonymous volume would stay behind.
-    fn can_move(&self, set: &SharedVolumes<'_>) -> bool {
-        let homes = self.iter().filter(|home| home.node.is_some());
-        let mut local = homes.filter_map(|home| LocalData::parse(&home.volume));
-        set.can_follow()
-            && !local.any(|it| {
-                set.usages
-                    .contains_key(&*format!("{}/{}", it.project, it.job))
-            })
     }
 
     /// The volumes that have `copies=0`, and no policy from another job.

@@ -47,9 +47,12 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    /// The usage of a job, under a key that its later versions and runs share.
-    pub(crate) fn of(spec: &JobSpec) -> (String, Self) {
-        let volumes: BTreeSet<String> = spec.kept_volumes().map(str::to_owned).collect();
+    /// The usage of a job, under a key that its later versions and runs share. `kept` includes its anonymous volumes.
+    pub(crate) fn of<'a>(
+        spec: &JobSpec,
+        kept: impl IntoIterator<Item = &'a str>,
+    ) -> (String, Self) {
+        let volumes: BTreeSet<String> = kept.into_iter().map(str::to_owned).collect();
         let key = if spec.name.is_empty() || spec.run_of.is_some() {
             let names: Vec<&str> = volumes.iter().map(String::as_str).collect();
             format!(":{}", names.join(","))
@@ -63,9 +66,9 @@ impl Usage {
             // Each node has its own volume of that name.
             without_copies: match spec.sharing.each_node {
                 true => volumes.iter().cloned().collect(),
-                false => spec.volumes_without_copies().to_vec(),
+                false => spec.volumes_listed(spec.volumes_without_copies()),
             },
-            without_backup: spec.volumes_without_backup().to_vec(),
+            without_backup: spec.volumes_listed(spec.volumes_without_backup()),
             volumes,
             policies: spec.volume_copies.clone(),
             constraints,
@@ -101,6 +104,7 @@ impl Usage {
             || !spec.volumes_without_copies().is_empty()
             || spec.restart == Restart::Always
             || spec.run_of.is_some()
+            || spec.may_have_local_data()
     }
 }
 
@@ -282,7 +286,7 @@ mod tests {
             spec.volume_copies.extend(policy.map(|p| (name.clone(), p)));
             spec.volumes.push(name);
         }
-        Usage::of(&spec).1
+        Usage::of(&spec, spec.kept_volumes()).1
     }
 
     fn groups(usages: &[Usage], is_here: fn(&str) -> bool) -> Vec<Group> {

@@ -24,6 +24,7 @@ use starling_wire::{JobId, JobSpec, NodeId, TaskId, Time, VolumeCopy, VolumeHome
 
 use super::Volumes;
 use super::data::LocalVolume;
+use super::groups::Usage;
 use crate::context::Ctx;
 use crate::effect::{CommandError, Event, EventKind, Reply};
 use crate::host::{Host, VolumeUsers};
@@ -134,15 +135,16 @@ impl Manager<'_> {
         }
         self.volumes.next = None;
         self.compare_with_copies();
-        let users = self.host.volume_users();
+        let users = self.host.volume_users(self.volumes);
         self.confirm_durably(&users);
         let has_started = self.release_starts(&users);
-        let users = self.host.volume_users();
+        let users = self.host.volume_users(self.volumes);
         if has_started {
             // The executor gets the leases together with the starts.
             self.confirm_durably(&users);
         }
         self.release_unused_homes();
+        self.name_anonymous_volumes(&users);
         self.check_volumes(&users);
         self.restore_lost_volumes();
         self.continue_failovers();
@@ -238,7 +240,10 @@ impl Manager<'_> {
     pub(crate) fn note_volume_task_end(&mut self, task: TaskId) {
         let spec = self.host.spec(&task.job);
         let is_awaited = |spec: &JobSpec| spec.has_host_paths() && self.host.has_delayed_starts();
-        if spec.is_some_and(|spec| spec.named_volumes().next().is_some() || is_awaited(&spec)) {
+        let has_volumes = |spec: &JobSpec| {
+            spec.named_volumes().next().is_some() || !self.volumes.anonymous_of(spec).is_empty()
+        };
+        if spec.is_some_and(|spec| has_volumes(&spec) || is_awaited(&spec)) {
             self.volumes.next = Some(self.now);
         }
     }
@@ -256,7 +261,14 @@ impl Manager<'_> {
             .filter_map(|name| volumes.settle(name, host, made))
             .collect();
         self.spread_volumes(news, None);
-        self.volumes.local.note_usage(&spec, &mut self.ctx.fx.saves);
+        self.note_usage(&spec);
+    }
+
+    fn note_usage(&mut self, spec: &JobSpec) {
+        if Usage::is_lasting(spec) {
+            let usage = Usage::of(spec, self.volumes.kept_by(spec));
+            self.volumes.local.note_usage(usage, &mut self.ctx.fx.saves);
+        }
     }
 
     /// Gives up the volumes whose first task has failed to start, so that it can try another node.

@@ -3,6 +3,9 @@
 //! The runtime would delete them with their container. To keep the data across restarts and updates, each replica gets
 //! a *slot*: one named volume per path. A task keeps its slot on this node. A task of a new version takes over a slot
 //! whose task has exited. The daemon removes the slots of deleted jobs, unless the cluster has recorded their home.
+//!
+//! The cluster knows the volumes of a job's first task by the names of their rows. A copy or a backup of one is put into a
+//! waiting slot, from which the next first task takes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self};
@@ -16,9 +19,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use starling_replace::{Durability, replace};
 use starling_runner::ExecError;
-use starling_runner::launch::{REPLACES_LABEL, SERVICE_LABEL};
+use starling_runner::launch::{REPLACES_LABEL, ROWS_LABEL, SERVICE_LABEL};
 use starling_runner::runner::Key;
 use starling_sorted::{SortedMap, SortedSet};
+use starling_wire::local_data::{LocalData, plain_name};
 use starling_wire::{Container, JobId, StaticHash, TaskId, Volume, codec};
 use tokio::time::timeout;
 
@@ -53,6 +57,16 @@ impl User {
         })
     }
 
+    /// Stands for a task that has yet to start.
+    const fn future(service: String) -> Self {
+        let (job, index) = (JobId(0), 0);
+        Self {
+            task: TaskId { job, index },
+            service,
+            replaces: None,
+        }
+    }
+
     /// Whether this task may use a slot that `last` has used, once that has ended.
     fn may_follow(&self, last: &Self) -> bool {
         last.task == self.task || last.is_other_version(self)
@@ -75,14 +89,27 @@ struct Slot {
     /// The same by their path in the container. Version 0.4.0 did not record it.
     #[serde(default)]
     paths: BTreeMap<String, String>,
+    /// The paths of the volumes that the cluster knows, by the names of their rows.
+    #[serde(default)]
+    rows: BTreeMap<String, String>,
+    /// Whether it only holds a volume for the next first task.
+    #[serde(default)]
+    is_waiting: bool,
 }
 
 impl Slot {
+    /// The volume that a row stands for.
+    fn volume_of(&self, row: &str) -> Option<&String> {
+        self.paths.get(self.rows.get(row)?)
+    }
+
     fn new(user: User, paths: BTreeMap<String, String>) -> Self {
         Self {
             user,
             volumes: paths.values().cloned().collect(),
             paths,
+            rows: BTreeMap::new(),
+            is_waiting: false,
         }
     }
 }
@@ -161,11 +188,12 @@ impl Slots {
     }
 
     /// Gives a task its slot and returns the volume for each path. `running` are the other tasks on this node, and
-    /// `fresh` is the name for a new slot.
+    /// `fresh` is the name for a new slot. `rows` has the rows that the volumes stand for, by their paths.
     fn assign(
         &self,
         user: User,
         paths: BTreeSet<String>,
+        rows: &BTreeMap<String, String>,
         running: impl FnOnce() -> SortedSet<TaskId>,
         fresh: String,
     ) -> io::Result<Vec<Volume>> {
@@ -174,7 +202,7 @@ impl Slots {
         let running = running();
         let free = slots.iter().filter(|(_, slot)| {
             let last = &slot.user;
-            !running.contains(&last.task) && user.may_follow(last)
+            !slot.is_waiting && !running.contains(&last.task) && user.may_follow(last)
         });
         let best = free.max_by_key(|(_, slot)| {
             let last = slot.user.task;
@@ -183,6 +211,7 @@ impl Slots {
                 last == user.task,
                 is_previous,
                 last.index == user.task.index,
+                rows.values().any(|row| slot.rows.contains_key(row)),
             )
         });
         let (name, mut slot) = match best {
@@ -195,6 +224,16 @@ impl Slots {
             ),
             None => (fresh, Slot::new(user, BTreeMap::new())),
         };
+        let mut emptied = Vec::new();
+        for (path, row) in rows {
+            for (waiting, other) in slots.iter().filter(|(_, other)| other.is_waiting) {
+                if let Some(volume) = other.volume_of(row) {
+                    slot.paths.insert(path.clone(), volume.clone());
+                    slot.rows.insert(row.clone(), path.clone());
+                    emptied.push(waiting.clone());
+                }
+            }
+        }
         let mut mounts = Vec::new();
         for path in paths {
             let new = format!("starling-{name}-{}", hash(&path));
@@ -210,7 +249,67 @@ impl Slots {
             self.save(&name, &slot)?;
             slots.insert(name, slot);
         }
+        for name in emptied {
+            fs::remove_file(self.dir.join(&name))?;
+            slots.remove(&name);
+        }
         Ok(mounts)
+    }
+
+    /// The volume of the runtime that a row stands for, or else the name that it would get.
+    fn volume_of(&self, row: &str) -> String {
+        let slots = self.slots.lock();
+        let known = slots.values().find_map(|slot| slot.volume_of(row));
+        known.map_or_else(|| plain_name(row).into_owned(), String::clone)
+    }
+
+    /// Makes a row stand for the volume that a task has at its path.
+    fn name(&self, row: &str, task: TaskId) -> io::Result<()> {
+        let Some(data) = LocalData::parse(row) else {
+            return Ok(());
+        };
+        for (name, slot) in self.slots.lock().iter_mut() {
+            let mut paths = slot.paths.keys().filter(|_| slot.user.task == task);
+            let path = paths.find(|path| data.at(path).name() == row).cloned();
+            if slot.is_waiting || slot.rows.get(row) == path.as_ref() {
+                continue;
+            }
+            match path {
+                Some(path) => slot.rows.insert(row.to_owned(), path),
+                None => slot.rows.remove(row),
+            };
+            self.save(name, slot)?;
+        }
+        Ok(())
+    }
+
+    /// Moves the volume of a row to a waiting slot, so that the next first task gets it whatever slot that task has.
+    fn set_waiting(&self, row: &str) -> io::Result<()> {
+        let Some(data) = LocalData::parse(row) else {
+            return Ok(());
+        };
+        let volume = self.volume_of(row);
+        let service = match &*data.project {
+            "" => String::new(),
+            project => format!("{project}/{}", data.job),
+        };
+        let paths = [(data.path.to_owned(), volume.clone())].into();
+        let waiting = Slot {
+            rows: [(row.to_owned(), data.path.to_owned())].into(),
+            is_waiting: true,
+            ..Slot::new(User::future(service), paths)
+        };
+        let (mut slots, waiting_name) = (self.slots.lock(), hash(row));
+        self.save(&waiting_name, &waiting)?;
+        for (name, slot) in slots.iter_mut() {
+            if *name != waiting_name && slot.rows.remove(row).is_some() {
+                slot.paths.retain(|_, own| *own != volume);
+                slot.volumes.remove(&volume);
+                self.save(name, slot)?;
+            }
+        }
+        slots.insert(waiting_name, waiting);
+        Ok(())
     }
 
     fn save(&self, name: &str, slot: &Slot) -> io::Result<()> {
@@ -279,7 +378,14 @@ pub(super) fn mount(
     // Several nodes may share one runtime.
     let fresh = hash(&format!("{} {task} {epoch}", shared.node));
     let others = || running(shared, Some(key));
-    let mounts = shared.slots.assign(user, paths, others, fresh);
+    let label = container.runtime.labels.get(ROWS_LABEL);
+    let data = label.and_then(|text| LocalData::parse(text));
+    let rows = data.iter().filter(|_| task.index == 0).flat_map(|data| {
+        let row = |path: &String| (path.clone(), data.at(path).name());
+        Vec::from_iter(paths.iter().map(row))
+    });
+    let rows = rows.collect();
+    let mounts = shared.slots.assign(user, paths, &rows, others, fresh);
     let mounts = mounts.map_err(|error| {
         StartError::Refused(format!(
             "cannot record the task's anonymous volumes: {error}"
@@ -327,15 +433,7 @@ impl Containers {
             return Ok(());
         }
         let name = hash(&format!("{} {service} {paths:?}", self.shared.node));
-        let user = User {
-            task: TaskId {
-                job: JobId(0),
-                index: 0,
-            },
-            service: service.to_owned(),
-            replaces: None,
-        };
-        let slot = Slot::new(user, paths);
+        let slot = Slot::new(User::future(service.to_owned()), paths);
         store
             .save(&name, &slot)
             .map_err(RuntimeError::VolumeRecord)?;
@@ -343,22 +441,28 @@ impl Containers {
         Ok(())
     }
 
-    /// Deletes the anonymous volumes of a service, `PROJECT/NAME`, at one path. The runtime refuses while a container has one.
-    pub async fn remove_anonymous_volume(
-        &self,
-        service: &str,
-        path: &str,
-    ) -> Result<(), RuntimeError> {
-        let volumes: Vec<String> = {
-            let slots = self.shared.slots.slots.lock();
-            let own = slots.values().filter(|slot| slot.user.service == service);
-            own.filter_map(|slot| slot.paths.get(path).cloned())
-                .collect()
-        };
-        for volume in &volumes {
-            self.delete_volume(volume).await?;
-        }
-        Ok(())
+    /// The name under which this node has the data of a volume, or would put it. That of a named volume is its own.
+    pub fn stored_name(&self, volume: &str) -> String {
+        self.shared.slots.volume_of(volume)
+    }
+
+    /// The rows of this node's anonymous volumes.
+    pub fn anonymous_rows(&self) -> Vec<String> {
+        let slots = self.shared.slots.slots.lock();
+        let rows = slots.values().flat_map(|slot| slot.rows.keys());
+        rows.cloned().collect()
+    }
+
+    /// Makes a row stand for the anonymous volume that a task has at its path.
+    pub fn name_anonymous_volume(&self, row: &str, task: TaskId) -> Result<(), RuntimeError> {
+        let named = self.shared.slots.name(row, task);
+        named.map_err(RuntimeError::VolumeRecord)
+    }
+
+    /// Prepares the replacement of a volume's data. The next first task of its job gets an anonymous one.
+    pub fn expect_data(&self, volume: &str) -> Result<(), RuntimeError> {
+        let set = self.shared.slots.set_waiting(volume);
+        set.map_err(RuntimeError::VolumeRecord)
     }
 
     /// The jobs that have anonymous volumes on this node which no container uses, except those of the `kept` services.
@@ -411,6 +515,8 @@ impl Containers {
 mod tests {
     use super::*;
 
+    const ROW: &str = "shop/db:volume:/db";
+
     const fn task(job: u64, index: u32) -> TaskId {
         let job = JobId(job);
         TaskId { job, index }
@@ -430,7 +536,9 @@ mod tests {
         };
         let fresh = hash(&format!("{task} {}", running.len()));
         let running = || running.iter().copied().collect();
-        let mounts = slots.assign(user, ["/db".into()].into(), running, fresh);
+        let rows = (task.index == 0).then(|| ("/db".into(), ROW.into()));
+        let rows = rows.into_iter().collect();
+        let mounts = slots.assign(user, ["/db".into()].into(), &rows, running, fresh);
         mounts.unwrap().remove(0).source
     }
 
@@ -448,6 +556,26 @@ mod tests {
         assert_eq!(start(&slots, task(1, 0), db, &[task(1, 1)]), first);
         // A second placement of one task does not share the volume either.
         assert_ne!(start(&slots, task(1, 0), db, &[task(1, 0)]), first);
+    }
+
+    #[test]
+    fn restored_data_goes_to_the_next_first_task_whatever_slot_it_had() {
+        let dir = tempfile::tempdir().unwrap();
+        let slots = Slots::open(dir.path()).unwrap();
+        let db = ("shop/db", None);
+        let stale = start(&slots, task(1, 0), db, &[]);
+        slots.set_waiting(ROW).unwrap();
+        let restored = slots.volume_of(ROW);
+        assert_ne!(restored, stale);
+        let slots = Slots::open(dir.path()).unwrap();
+        assert_ne!(start(&slots, task(1, 1), db, &[]), restored);
+        assert_eq!(start(&slots, task(1, 0), db, &[]), restored);
+        // An update that starts first gets another volume, which counts once the engine names it.
+        let next = start(&slots, task(2, 0), db, &[task(1, 0), task(1, 1)]);
+        assert_eq!(slots.volume_of(ROW), restored);
+        slots.name(ROW, task(2, 0)).unwrap();
+        assert_eq!(Slots::open(dir.path()).unwrap().volume_of(ROW), next);
+        assert_ne!(next, restored);
     }
 
     #[test]

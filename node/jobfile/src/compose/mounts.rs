@@ -46,6 +46,8 @@ struct Mount {
     is_shared: bool,
     /// Whether the source was relative, so that the job runs on the client's node or not at all.
     is_local: bool,
+    /// The options `copies` and `backup` of an anonymous volume.
+    own_options: Vec<String>,
     subpath: Option<String>,
     no_copy: bool,
     tmpfs_options: Vec<String>,
@@ -172,7 +174,7 @@ fn add(job: &mut JobRequest, mut mount: Mount, volumes: &Volumes<'_>) -> Result<
             job.engine
                 .get_or_insert_default()
                 .own_volumes
-                .push(mount.target);
+                .push(mount.target + &joined(&mount.own_options));
             return Ok(());
         }
         (_, None) => return Err("the volume has no `source`".to_owned()),
@@ -331,6 +333,20 @@ fn long_volume(node: &Node, problems: &mut Problems) -> Result<Mount, Fault> {
         for (key, node) in options(section, "`x-starling`")? {
             match key.text.as_str() {
                 "shared" => mount.is_shared = boolean(node)?,
+                "copies" | "backup" if mount.source.is_some() || kind != "volume" => {
+                    let text = format!(
+                        "`{}` belongs to an anonymous volume; a named one has it under the top-level `volumes`",
+                        key.text
+                    );
+                    return Err(Fault::new(key.line, text));
+                }
+                "copies" if scalar(node)? == "0" => mount.own_options.push("copies=0".to_owned()),
+                "copies" => {
+                    let text =
+                        "an anonymous volume can only have `copies: 0`; give it a name for more";
+                    return Err(Fault::new(key.line, text));
+                }
+                "backup" => mount.own_options.push(format!("backup={}", boolean(node)?)),
                 other => return Err(unknown(key, node, &format!("volumes.x-starling.{other}"))),
             }
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use starling_engine::{CpuTime, Input, TaskEvent};
 use starling_placement::Resources;
 use starling_wire::jobs::Progress;
+use starling_wire::local_data::{LocalData, LocalKind};
 use starling_wire::{Epoch, JobSpec, NodeId, Outcome, TaskId, Time};
 
 pub use self::durations::Durations;
@@ -19,6 +20,12 @@ pub use self::durations::Durations;
 pub const SLOW_STOP: &str = "SIM_SLOW_STOP";
 /// A variable in a job's environment: the path of a volume that its image declares. Only the host learns of it.
 pub const IMAGE_VOLUME: &str = "SIM_IMAGE_VOLUME";
+
+/// The name of the [`IMAGE_VOLUME`] of a job's first task, if it is the job's state.
+pub fn anonymous_volume(spec: &JobSpec) -> Option<String> {
+    let name = LocalData::of(spec, LocalKind::Anonymous, spec.env.get(IMAGE_VOLUME)?).name();
+    spec.keeps_as_anonymous(&name).then_some(name)
+}
 
 /// A task that a machine runs.
 #[derive(Clone, Debug)]
@@ -73,8 +80,8 @@ pub struct Runs {
     grace: Option<Duration>,
     /// Whether the task's runner died, so that its exit status cannot be observed.
     pub(super) is_orphan: bool,
-    /// The volumes that it writes to, if they are copied.
-    pub(super) volumes: Vec<String>,
+    /// The volumes that it writes to.
+    pub(crate) volumes: Vec<String>,
 }
 
 /// A machine that a task calls periodically. The task exits if that machine is unreachable.

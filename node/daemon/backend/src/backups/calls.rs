@@ -197,7 +197,7 @@ impl Cluster {
     }
 
     pub(super) async fn has_data_on(&self, node: NodeId, volume: String) -> Result<bool, ApiError> {
-        if !starling_wire::volumes::is_name(&volume) {
+        if !starling_wire::local_data::is_volume(&volume) {
             return Err(ApiError::not_found("volume", &volume));
         }
         if node == self.net.node() {

@@ -9,7 +9,6 @@ use starling_api::ApiError;
 use starling_api::text::qualified;
 use starling_backup::manifest::{Encoded, Job, Manifest, Node};
 use starling_engine::declared::{Progress, name_of};
-use starling_engine::is_local_data;
 use starling_engine::{Engine, JobState};
 use starling_gossip::MemberState;
 use starling_peer::secrets::Recipient;
@@ -18,6 +17,7 @@ use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_spec::labels::INGRESS_GRANT;
 use starling_views::views::node_ref;
 use starling_wire::declared::Name;
+use starling_wire::local_data::is_host_path;
 use starling_wire::{JobId, JobSpec, NodeId, Restart, Time};
 
 use super::{calls, peers};
@@ -113,7 +113,7 @@ fn last_runs(engine: &Engine) -> Vec<LastRun> {
 fn homes(engine: &Engine) -> BTreeSet<String> {
     let own = engine
         .volumes()
-        .filter(|it| it.node == Some(engine.gossip().me()) && !is_local_data(&it.volume));
+        .filter(|it| it.node == Some(engine.gossip().me()) && !is_host_path(&it.volume));
     own.map(|it| it.volume.clone()).collect()
 }
 
@@ -219,12 +219,12 @@ fn not_covered(job: &Job) -> Vec<String> {
         .filter(|it| it.source.starts_with('/') && !it.read_only);
     let mut all = Vec::from_iter(mounts.map(|it| format!("the host path {} of {name}", it.source)));
     all.extend(
-        spec.volumes_without_backup()
+        spec.volumes_listed(spec.volumes_without_backup())
             .iter()
             .map(|it| format!("the volume {it}, which has backup=false")),
     );
     all.extend(
-        spec.has_anonymous_volumes()
+        (spec.has_anonymous_volumes() && (job.count > Some(1) || !spec.keeps_anonymous_volumes()))
             .then(|| format!("the anonymous volumes of {name}")),
     );
     all.extend(spec.vm.is_some().then(|| format!("the disks of {name}")));

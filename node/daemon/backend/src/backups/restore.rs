@@ -250,12 +250,15 @@ impl Restore<'_> {
 
     /// A service would otherwise restart with one of its volumes restored, or with its present version on the old data.
     async fn stop_users(&self, placements: &[Placement]) -> Result<(), ApiError> {
-        let is_replaced = |name: &str| placements.iter().any(|it| it.volume.name == name);
-        let users = self.manifest.jobs.iter().filter(|it| {
-            self.request.force
-                && it.undeclared.is_none()
-                && it.spec.0.named_volumes().any(is_replaced)
-        });
+        let is_affected = |spec: &JobSpec| {
+            placements
+                .iter()
+                .any(|it| spec.uses_volume(&it.volume.name))
+        };
+        let users =
+            self.manifest.jobs.iter().filter(|it| {
+                self.request.force && it.undeclared.is_none() && is_affected(&it.spec.0)
+            });
         let mut names = Vec::from_iter(users.map(|it| name_of(&it.spec.0)));
         let running = move |engine: &Engine| {
             let table = engine.declarations();
@@ -281,11 +284,11 @@ impl Restore<'_> {
     /// No task may start before its volume is restored.
     fn skip_users_of(&mut self, volume: &str) {
         let specs = self.manifest.jobs.iter().map(|it| &it.spec.0);
-        let users = specs.filter(|it| it.named_volumes().any(|it| it == volume));
+        let users = specs.filter(|it| it.uses_volume(volume));
         self.lost_projects
             .extend(users.map(|it| it.project.clone()));
         self.skip_jobs(&format!("its volume {volume} is not restored"), |it| {
-            it.named_volumes().any(|it| it == volume)
+            it.uses_volume(volume)
         });
     }
 

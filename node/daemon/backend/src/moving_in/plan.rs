@@ -5,10 +5,10 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use starling_api::{ApiError, NodeRef, codes};
-use starling_engine::{LocalData, LocalKind};
 use starling_exec::ForeignContainer;
 use starling_peer::Inheritance;
 use starling_sorted::{SortedMap, SortedSet};
+use starling_wire::local_data::{LocalData, LocalKind, state_path_names};
 use starling_wire::{JobSpec, NodeId};
 
 /// The result of a survey on one node.
@@ -299,7 +299,7 @@ fn inherit_local_data(
     let rows = anonymous
         .keys()
         .map(|path| LocalData::of(&job.spec, LocalKind::Anonymous, path).name());
-    let rows = rows.chain(starling_engine::state_path_names(&job.spec));
+    let rows = rows.chain(state_path_names(&job.spec));
     let rows: Vec<String> = rows.filter(|name| !job.rows.contains(name)).collect();
     if !rows.is_empty() {
         plan.inherit(node).homes.extend(rows);

@@ -1,5 +1,6 @@
 //! Container tasks, using this machine's container runtime and a generated image.
 
+mod anonymous_volumes;
 mod backups;
 mod cached_addresses;
 mod chaos;

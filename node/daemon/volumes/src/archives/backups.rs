@@ -6,8 +6,8 @@ use std::time::Duration;
 use starling_api::{ApiError, ItemStream, VolumeArchive, VolumeKind, codes};
 use starling_content::{ContentError, IdleFiles};
 use starling_peer::backup::{Filling, Piece};
+use starling_wire::local_data::is_volume;
 use starling_wire::volume_copies::CopyKind;
-use starling_wire::volumes::is_name;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
@@ -116,7 +116,7 @@ impl VolumeTransfers {
         filling: Filling,
         pieces: mpsc::Receiver<io::Result<Vec<u8>>>,
     ) -> Result<(), ApiError> {
-        if !is_name(&filling.volume) {
+        if !is_volume(&filling.volume) {
             return Err(ApiError::not_found("volume", &filling.volume));
         }
         if filling.kind == VolumeKind::Container && self.executor.container_engine().is_none() {

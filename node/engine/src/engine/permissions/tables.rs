@@ -32,9 +32,7 @@ impl Screen<'_> {
     }
 
     fn owns_user_of(&self, volume: &str) -> bool {
-        let is_user = |job: &Job| {
-            job.owners.contains(&self.from) && job.spec.kept_volumes().any(|name| name == volume)
-        };
+        let is_user = |job: &Job| job.owners.contains(&self.from) && job.spec.keeps_volume(volume);
         self.owner.jobs().values().any(is_user)
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use starling_placement::select::is_free;
 use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::jobs::{JobMessage, MAX_TASKS};
+use starling_wire::local_data::is_host_path;
 use starling_wire::{Epoch, JobSpec, NodeId, Outcome, TaskId, Time};
 
 use crate::context::Ctx;
@@ -144,11 +145,12 @@ impl Host {
                 Action::Keep
             };
         };
-        let is_tied = !ctx.volumes.ties(&spec, task.index == 0).is_empty();
+        let ties = ctx.volumes.ties(&spec, task.index == 0);
+        let is_tied = ties.iter().any(|home| is_host_path(&home.volume));
         if is_tied || destinations(&spec, ctx.me, ctx).next().is_none() {
             return Action::Keep;
         }
-        if spec.binding_volumes().next().is_some() {
+        if spec.binding_volumes().next().is_some() || !ties.is_empty() {
             // The replacement starts only after the volumes have moved, which needs the task to have ended.
             let is_free = |node| is_free(&need_of(&spec), &node);
             let moves = !self.is_leaving()
@@ -172,15 +174,14 @@ impl Host {
 
     /// Whether a job's volumes have copies, and no task that runs until the deadline holds them here.
     fn can_release_volumes(&self, spec: &JobSpec, ctx: &Ctx<'_>) -> bool {
-        let shares = |other: &JobSpec| {
-            let mut names = other.named_volumes();
-            names.any(|name| spec.binding_volumes().any(|own| own == name))
-        };
+        let own = ctx.volumes.kept_by(spec);
+        let shares = |other: &JobSpec| own.iter().any(|name| other.uses_volume(name));
         let is_copied = |other: &JobSpec| {
-            let mut names = other.binding_volumes().peekable();
-            names.peek().is_some()
-                && names.all(|name| {
-                    other.volume_copies.contains_key(name) || ctx.volumes.is_ready_to_move(name)
+            let names = ctx.volumes.kept_by(other);
+            !names.is_empty()
+                && !other.is_pinned()
+                && names.iter().all(|name| {
+                    other.volume_copies.contains_key(*name) || ctx.volumes.is_ready_to_move(name)
                 })
         };
         let open = (&self.held)

@@ -9,6 +9,7 @@ use crate::context::Ctx;
 use crate::effect::Effect;
 use crate::host::Host;
 use crate::host::placements::{Allocation, Placements, Stage};
+use crate::volumes::Volumes;
 
 /// A task that the executor has, and that uses a volume.
 pub(crate) struct VolumeUser {
@@ -90,7 +91,7 @@ impl Host {
         }
         match &start {
             Effect::Start { task, spec, .. }
-                if spec.kept_volumes().next().is_some()
+                if !ctx.volumes.kept_by(spec).is_empty()
                     || ctx.volumes.lost_with_namesake(spec, ctx.gossip).is_some()
                     || (spec.has_host_paths()
                         && self.jobs_sharing_state(task.job, spec).next().is_some()) =>
@@ -182,11 +183,11 @@ impl Host {
         })
     }
 
-    pub(crate) fn volume_users(&self) -> VolumeUsers {
+    pub(crate) fn volume_users(&self, volumes: &Volumes) -> VolumeUsers {
         let mut users = VolumeUsers::new();
         for (job, entry) in self.jobs.iter() {
             let Some(spec) = &entry.spec else { continue };
-            for name in spec.named_volumes() {
+            for name in spec.named_volumes().chain(volumes.anonymous_of(spec)) {
                 for (task, held) in self.executed(*job) {
                     users.entry(name.to_owned()).or_default().push(VolumeUser {
                         task: *task,
@@ -212,7 +213,11 @@ impl Host {
 
     /// Stops the tasks that use a volume. Their owners reschedule them.
     pub(crate) fn vacate_volume(&mut self, volume: &str, reason: &str, ctx: &mut Ctx<'_>) {
-        for user in self.volume_users().remove(volume).unwrap_or_default() {
+        for user in self
+            .volume_users(ctx.volumes)
+            .remove(volume)
+            .unwrap_or_default()
+        {
             let why = format!("its volume {volume} is unavailable: {reason}");
             self.stop(user.task, Outcome::Moved(why), ctx);
         }
@@ -227,7 +232,7 @@ impl Host {
     pub(crate) fn user_of(&self, volume: &str) -> Option<TaskId> {
         let uses = |job: &JobId| {
             let spec = self.jobs.spec(job);
-            spec.is_some_and(|spec| spec.named_volumes().any(|name| name == volume))
+            spec.is_some_and(|spec| spec.uses_volume(volume))
         };
         let open = (&self.held)
             .into_iter()

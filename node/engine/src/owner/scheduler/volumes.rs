@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use starling_gossip::MemberState;
+use starling_wire::local_data::state_path_names;
 use starling_wire::{JobId, JobSpec, NodeId, TaskId, VolumeHome};
 
 use super::{Placer, Scheduler};
@@ -40,7 +41,11 @@ impl Scheduler {
     pub(super) fn binding(&self, job: &Job, jobs: &Jobs, ctx: &Ctx<'_>) -> Binding {
         let spec = &*job.spec;
         // A home that has just refused a task is not asked again at once.
-        let refusal = spec.kept_volumes().find_map(|name| {
+        let ties = self.ties(job, jobs, ctx);
+        let mut names = spec
+            .kept_volumes()
+            .chain(ties.iter().map(|(name, _)| *name));
+        let refusal = names.find_map(|name| {
             let (reason, home) = (ctx.volumes.refusal(name, ctx.now)?, ctx.volumes.get(name)?);
             Some(format!("its volume {name} on {}: {reason}", home.host))
         });
@@ -64,8 +69,8 @@ impl Scheduler {
         };
         let named = spec.binding_volumes();
         let named = named.map(|name| (name, self.volume_home(name, jobs, ctx)));
-        let ties = self.ties(job, jobs, ctx).into_iter();
-        for (name, home) in named.chain(ties.map(|(name, node)| (name, Some(node)))) {
+        let ties = ties.iter().map(|(name, node)| (*name, Some(*node)));
+        for (name, home) in named.chain(ties) {
             binding = match (binding, home) {
                 (Binding::To(node, first), Some(home)) if home != node => {
                     return Binding::Apart(format!(
@@ -134,7 +139,7 @@ impl Placer<'_> {
         let Some(spec) = self.jobs.get(&job).map(|job| Arc::clone(&job.spec)) else {
             return;
         };
-        let paths = local_data::state_path_names(&spec);
+        let paths = state_path_names(&spec);
         for name in spec
             .binding_volumes()
             .chain(paths.iter().map(String::as_str))
@@ -185,7 +190,7 @@ impl Placer<'_> {
         );
         for job in self.jobs.values_mut() {
             let spec = Arc::clone(&job.spec);
-            if job.actor != ctx.me || spec.binding_volumes().all(|name| name != home.volume) {
+            if job.actor != ctx.me || spec.is_pinned() || !spec.keeps_volume(&home.volume) {
                 continue;
             }
             for index in 0..job.len() {

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use starling_placement::Constraint;
+use starling_wire::local_data::{is_anonymous, is_host_path};
 use starling_wire::update::Order;
 use starling_wire::{JobId, JobSpec, Time, VolumeHome};
 
@@ -14,7 +15,6 @@ use crate::input::VolumeCheck;
 use crate::replicas::{is_service, is_start, start_key};
 use crate::saved::volumes as rows;
 use crate::volumes::data::{Fault, LocalVolume, Seen};
-use crate::volumes::local_data::is_local_data;
 
 /// Maximum wait for another version to exit. It may be the one that stays.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(120);
@@ -42,7 +42,7 @@ impl Manager<'_> {
         let (me, date) = (self.gossip.me(), self.gossip.date_at(now));
         let homes = self.volumes.iter().filter(|home| home.node == Some(me));
         let homes = homes.filter(|home| {
-            !self.volumes.local.is_home(&home.volume) && !is_local_data(&home.volume)
+            !self.volumes.local.is_home(&home.volume) && !is_host_path(&home.volume)
         });
         for home in homes.cloned().collect::<Vec<_>>() {
             let mut seen = [None; 2];
@@ -72,7 +72,7 @@ impl Manager<'_> {
     pub(super) fn follow_homes(&mut self, news: &[VolumeHome], is_reported: bool) {
         let now = self.now;
         let (me, date) = (self.gossip.me(), self.gossip.date_at(now));
-        for home in news.iter().filter(|home| !is_local_data(&home.volume)) {
+        for home in news.iter().filter(|home| !is_host_path(&home.volume)) {
             let is_home = home.node == Some(me);
             if !is_home && !self.volumes.local.is_home(&home.volume) {
                 continue;
@@ -88,7 +88,12 @@ impl Manager<'_> {
                     .copies
                     .origin(home)
                     .is_some_and(|it| !it.is_default);
+            // The row of an anonymous volume also follows a task that the user has pinned or scaled, without the data.
+            let follows_task = is_anonymous(&home.volume)
+                && home.node.is_some()
+                && self.volumes.copies.origin(home).is_none();
             self.update(&home.volume, |volume| {
+                volume.source = None;
                 let term = is_home.then_some(home.term);
                 let before = std::mem::replace(&mut volume.record.term, term);
                 volume.record.gaps.clear();
@@ -113,7 +118,8 @@ impl Manager<'_> {
                     home.node.is_some() && (has_written || volume.record.has_diverged);
                 // A job that names its node keeps that node's data, whichever node is the home.
                 let is_tie = before == Some(home.term);
-                volume.record.invalid = !(has_pinned_job || (is_tie && volume.record.pinned));
+                volume.record.invalid =
+                    !(has_pinned_job || follows_task || (is_tie && volume.record.pinned));
                 (volume.error, volume.retry) = (None, Time::ZERO);
             });
             self.volumes.release(&home.volume);
@@ -122,11 +128,16 @@ impl Manager<'_> {
         }
     }
 
+    fn kept_by(&self, spec: &JobSpec) -> Vec<String> {
+        let names = self.volumes.kept_by(spec).into_iter();
+        names.map(str::to_owned).collect()
+    }
+
     /// Marks the volumes of a job as written.
     pub(super) fn begin_volume_use(&mut self, spec: &JobSpec) {
         let now = self.now;
         let date = self.gossip.date_at(now);
-        for name in spec.kept_volumes() {
+        for name in &self.kept_by(spec) {
             self.update(name, |volume| {
                 volume.begin_use(spec.container.is_some(), date);
                 volume.record.pinned = spec.is_pinned();
@@ -162,7 +173,7 @@ impl Manager<'_> {
             }
             let lost = self.volumes.lost_with_namesake(&spec, self.gossip);
             let mut gate = lost.map_or(Gate::Open, Gate::Refuse);
-            for name in spec.kept_volumes() {
+            for name in &self.kept_by(&spec) {
                 let next = self.gate(name, (&spec, since), users);
                 if !matches!((&gate, &next), (Gate::Refuse(_), _) | (_, Gate::Open)) {
                     gate = next;
@@ -321,7 +332,10 @@ impl Manager<'_> {
     pub(super) fn volume_checked(&mut self, check: VolumeCheck) {
         let volume = self.volumes.local.all.get_mut(&check.volume);
         let checks = volume.map(|volume| &mut volume.checks[usize::from(check.in_engine)]);
-        if let Some(begun) = checks.and_then(|checks| checks.pending.take()) {
+        if let Some(checks) = checks
+            && let Some(begun) = checks.pending.take()
+            && !std::mem::take(&mut checks.is_obsolete)
+        {
             self.judge_check(check, begun);
         }
     }
@@ -399,7 +413,7 @@ impl Manager<'_> {
     /// A user declares the data on this node to be the volume.
     pub(crate) fn adopt_volume(&mut self, name: &str) -> Result<Reply, CommandError> {
         let now = self.now;
-        if is_local_data(name) {
+        if is_host_path(name) {
             if self.volumes.home(name) != Some(self.gossip.me()) {
                 self.become_home(&[(name, "a user adopted the data there".to_owned())]);
             }

@@ -384,7 +384,7 @@ impl Manager<'_> {
                 "the destination is unreachable, is draining or cannot write to its disk",
             );
         }
-        let users = self.host.volume_users();
+        let users = self.host.volume_users(self.volumes);
         let order = CopyOrder {
             volumes,
             defaults: Vec::new(),

@@ -168,7 +168,7 @@ impl Manager<'_> {
                     });
                 }
             }
-            let usage = Usage::of(&spec).1;
+            let usage = Usage::of(&spec, spec.kept_volumes()).1;
             let rules = Rules {
                 lost_after: usage.lease(),
                 is_exclusive: usage.is_exclusive(),

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use starling_wire::jobs::JobMessage;
+use starling_wire::local_data::is_anonymous;
 use starling_wire::volume_copies::MAX_COPIES_PER_MESSAGE;
 use starling_wire::{NodeId, Time, VolumeCopy, VolumeHome};
 
@@ -123,7 +124,19 @@ impl Manager<'_> {
                 return;
             }
         }
+        // Another replica of a scaled job has its own anonymous volume here.
+        let is_occupied =
+            |it: &VolumeCopy| is_anonymous(&it.volume) && self.host.user_of(&it.volume).is_some();
+        if copies.iter().any(is_occupied) {
+            return self.decline_handover(copies);
+        }
         self.promote(copies, Cause::Given);
+    }
+
+    /// The home learns from the removal of these copies that it keeps the volumes.
+    fn decline_handover(&mut self, mut copies: Vec<VolumeCopy>) {
+        copies.iter_mut().for_each(|copy| copy.parts.clear());
+        self.learn_copies(copies, None);
     }
 
     /// The home of a volume if it has this term. Otherwise the sender gets the current home.
@@ -330,12 +343,7 @@ impl Manager<'_> {
         self.report(EventKind::VolumeNotCopied, me, detail);
         let first = &promotion.copies[0];
         match promotion.cause {
-            Cause::Given => {
-                // The home learns from the removal that it keeps the volumes.
-                let mut removals = promotion.copies.clone();
-                removals.iter_mut().for_each(|copy| copy.parts.clear());
-                self.learn_copies(removals, None);
-            }
+            Cause::Given => self.decline_handover(promotion.copies.clone()),
             Cause::HomeLost => {
                 let fallback = self.fallback(first, &names);
                 self.promote(fallback, Cause::HomeLost);

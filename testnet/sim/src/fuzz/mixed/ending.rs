@@ -6,6 +6,7 @@ use starling_engine::declared::Change;
 use starling_engine::{Command, Engine, Input, JobState, Target, TaskState};
 use starling_placement::Amounts;
 use starling_sorted::SortedSet;
+use starling_wire::local_data::is_anonymous;
 
 use super::job;
 use super::run::{Failure, Run, Verdict};
@@ -123,16 +124,17 @@ impl Run<'_> {
         }
     }
 
-    /// Only the user can know that a home lost its disk before the first write, or give up a lost host path.
+    /// Only the user can know that a home lost its disk before the first write, or give up a lost host path or
+    /// anonymous volume.
     fn forget_unwritten(&mut self) {
         let homes = self.engines().flat_map(Engine::volumes);
         let lost = homes.filter(|it| {
             it.node.is_some_and(|it| self.erased.contains(&it))
-                && !self.was_written(&it.volume)
+                && (!self.was_written(&it.volume) || is_anonymous(&it.volume))
                 && !self
                     .world
                     .processes()
-                    .any(|task| task.2.spec.volumes.contains(&it.volume))
+                    .any(|task| task.2.volumes.contains(&it.volume))
         });
         let lost: Vec<_> = lost.cloned().collect();
         self.forgotten

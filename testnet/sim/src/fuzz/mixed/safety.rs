@@ -11,7 +11,7 @@ use super::client::Submitted;
 use super::hosts::permits;
 use super::job::{number_of, version_of};
 use super::run::{Failure, Run, Verdict};
-use crate::sim::{IMAGE_VOLUME, Machine, Runs};
+use crate::sim::{IMAGE_VOLUME, Machine, Runs, anonymous_volume};
 
 /// Time in which a node notices that it is in a minority, and completes a promotion that began before.
 const DETECTION_TIME: Duration = Duration::from_secs(15);
@@ -67,6 +67,14 @@ pub(super) struct History {
 
 fn has_local_data(spec: &JobSpec) -> bool {
     spec.writes_host_path() || spec.env.contains_key(IMAGE_VOLUME)
+}
+
+/// Whether the only local data of a task is an anonymous volume, which had all earlier writes at its start.
+fn has_moved_with_data(machine: &Machine, runs: &Runs) -> bool {
+    let volumes = &machine.volumes;
+    let name = anonymous_volume(&runs.spec).filter(|name| runs.volumes.contains(name));
+    !runs.spec.writes_host_path()
+        && name.is_some_and(|name| volumes.found.get(&name) == volumes.expected.get(&name))
 }
 
 /// No machine runs a job that does not allow it, and no worker stores one. [`Run::dismissal`] judges the records of a
@@ -223,6 +231,12 @@ impl Run<'_> {
                     .settled
                     .entry(name.to_owned())
                     .or_insert_with(|| world.now());
+            }
+        }
+        for (machine, _, runs) in world.processes() {
+            let home = number_of(&runs.spec).and_then(|it| history.local_data.get_mut(&it));
+            if let Some(home) = home.filter(|_| has_moved_with_data(machine, runs)) {
+                *home = machine.node;
             }
         }
         for (name, at) in &history.adopted {

@@ -83,7 +83,7 @@ impl World {
             });
             return self.push(begins, at, Action::Input(Box::new(ended)));
         }
-        let (volumes, load) = (self.open_volumes(at, spec), self.load_of(spec));
+        let (volumes, load) = (self.open_volumes(at, task, spec), self.load_of(spec));
         let machine = self.machines.at_mut(at);
         let mut runs = Runs {
             epoch,

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use rand::RngExt;
 use starling_engine::{Input, Unpack, VolumeEffect, VolumeEvent};
-use starling_wire::{Digest, JobSpec, NodeId, StaticHash, Time, VolumePart};
+use starling_wire::{Digest, JobSpec, NodeId, StaticHash, TaskId, Time, VolumePart};
 
 use super::{
     CAPTURE_DELAY_MS, CHECK_DELAY, SEND_DELAY_MS, UNPACK_DELAY_MS, UNPACK_RATE, VolumeDir,
 };
+use crate::sim::anonymous_volume;
 use crate::sim::machine::Machine;
 use crate::sim::queue::Action;
 use crate::sim::world::World;
@@ -37,8 +38,15 @@ impl Machine {
 
 impl World {
     /// Opens the volumes of a starting task. A copied volume must not be empty if it ever had data on any machine.
-    pub(in crate::sim) fn open_volumes(&mut self, at: u32, spec: &JobSpec) -> Vec<String> {
-        for name in spec.kept_volumes() {
+    pub(in crate::sim) fn open_volumes(
+        &mut self,
+        at: u32,
+        task: TaskId,
+        spec: &JobSpec,
+    ) -> Vec<String> {
+        let mut names = Vec::from_iter(spec.kept_volumes().map(str::to_owned));
+        names.extend(anonymous_volume(spec).filter(|_| task.index == 0));
+        for name in names.iter().map(String::as_str) {
             let written = |machine: &Machine| machine.volumes.disk.get(name)?.written;
             let found = written(self.machines.at(at));
             if spec.volume_copies.contains_key(name) {
@@ -87,7 +95,7 @@ impl World {
                 .found
                 .insert(name.to_owned(), found.unwrap_or(self.now));
         }
-        spec.kept_volumes().map(str::to_owned).collect()
+        names
     }
 
     pub(in crate::sim) fn change_volumes(&mut self, at: u32, effect: VolumeEffect) {
@@ -135,6 +143,8 @@ impl World {
                 let result = Ok(machine.volumes.clear(&volume, aside).into_iter().collect());
                 self.answer_volume(at, CHECK_DELAY, VolumeEvent::Cleared { volume, result });
             }
+            // A machine has only one anonymous volume for each job.
+            VolumeEffect::Name { .. } => {}
             // Cancellation is ignored, which models a cancellation that arrives too late.
             VolumeEffect::CancelCopy { .. } => {}
         }

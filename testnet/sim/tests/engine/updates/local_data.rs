@@ -1,6 +1,6 @@
 //! A service stays with the data in its host paths and anonymous volumes.
 
-use starling_engine::{Command, Target};
+use starling_engine::{Command, EventKind, Target};
 use starling_sim::sim::{IMAGE_VOLUME, Options, World};
 use starling_wire::{JobId, JobSpec, NodeId};
 
@@ -8,6 +8,8 @@ use super::host_paths::mounting;
 use super::{HEALTHY, SECOND, complete, formed, replacing};
 use crate::common::{ask, running};
 use crate::declared::others;
+use crate::volume_copies::event_details;
+use crate::volume_safety::{copies, found, set_dir, waits};
 
 const PATH_ROW: &str = "web:host:/srv/db";
 const VOLUME_ROW: &str = "web:volume:/db";
@@ -36,7 +38,7 @@ fn leaves(world: &mut World, job: JobId, home: NodeId) -> bool {
 }
 
 #[test]
-fn a_task_waits_for_its_node_in_a_partition_a_reboot_and_a_drain() {
+fn a_task_waits_for_its_node_in_a_partition_and_a_reboot() {
     for (seed, (spec, row)) in (0..).zip([databases(), databases()].concat()) {
         let (mut world, nodes) = formed(seed, 3);
         let (job, home) = start(&mut world, spec);
@@ -48,10 +50,68 @@ fn a_task_waits_for_its_node_in_a_partition_a_reboot_and_a_drain() {
         world.boot(home);
         world.run_for(30 * SECOND);
         assert_eq!(running(&world, job), [home], "{row}");
-        let deadline = Some(5 * SECOND);
-        world.command(home, Command::Drain { on: true, deadline });
-        assert!(!leaves(&mut world, job, home), "drain, {row}");
     }
+}
+
+#[test]
+fn a_drain_moves_an_anonymous_volume_with_all_its_writes_but_no_host_path() {
+    for (seed, (spec, row)) in (0..).zip([databases(), databases()].concat()) {
+        let (mut world, _) = formed(seed, 3);
+        let (job, home) = start(&mut world, spec);
+        let deadline = Some(60 * SECOND);
+        world.command(home, Command::Drain { on: true, deadline });
+        assert_eq!(leaves(&mut world, job, home), row == VOLUME_ROW, "{row}");
+        for node in running(&world, job) {
+            let last_write = world.machines[&home].volumes.written[row];
+            assert_eq!(found(&world, node, row), last_write, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn the_default_copy_of_an_anonymous_volume_outlasts_its_node() {
+    let (mut world, nodes) = formed(1, 3);
+    let [_, (spec, row)] = databases();
+    let (job, home) = start(&mut world, spec);
+    world.run_for(90 * SECOND);
+    let [(holder, Some(last_write))] = copies(&world, nodes[0], row)[..] else {
+        panic!("not one copy");
+    };
+    world.kill(home, true);
+    assert!(!leaves(&mut world, job, home));
+    let (volume, older) = (row.to_owned(), false);
+    ask(&mut world, holder, Command::PromoteVolume { volume, older }).unwrap();
+    assert!(leaves(&mut world, job, home));
+    assert_eq!(running(&world, job), [holder]);
+    assert_eq!(found(&world, holder, row), last_write);
+}
+
+#[test]
+fn a_task_does_not_start_on_an_anonymous_volume_that_has_lost_its_data() {
+    let (mut world, _) = formed(1, 3);
+    let [_, (spec, row)] = databases();
+    let (job, home) = start(&mut world, spec);
+    world.kill(home, true);
+    set_dir(&mut world, home, row, None);
+    world.boot(home);
+    world.run_for(90 * SECOND);
+    assert_eq!(running(&world, job), []);
+    let reason = waits(&world, job);
+    assert!(reason.contains("its data is missing"), "{reason}");
+}
+
+#[test]
+fn a_drain_does_not_replace_the_anonymous_volume_of_another_replica() {
+    let (mut world, nodes) = formed(1, 2);
+    let [_, (spec, _)] = databases();
+    let (job, home) = start(&mut world, spec);
+    ask(&mut world, nodes[0], Command::Scale { job, count: 3 }).unwrap();
+    assert!(leaves(&mut world, job, home));
+    let deadline = Some(20 * SECOND);
+    world.command(home, Command::Drain { on: true, deadline });
+    world.run_for(90 * SECOND);
+    assert_eq!(running(&world, job), [others(&nodes, &[home])[0]; 3]);
+    assert_eq!(event_details(&world, EventKind::VolumeMoved), [""; 0]);
 }
 
 #[test]

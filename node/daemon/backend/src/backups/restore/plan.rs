@@ -173,9 +173,8 @@ impl Restore<'_> {
                     return Err(absent("project", project));
                 }
                 let specs = || all.jobs.iter().map(|it| &it.spec.0);
-                all.volumes.retain(|volume| {
-                    specs().any(|it| it.named_volumes().any(|it| it == volume.name))
-                });
+                all.volumes
+                    .retain(|volume| specs().any(|it| it.uses_volume(&volume.name)));
                 all.succeeded.retain(|it| it.0.project == *project);
                 let mut images = std::mem::take(&mut all.images);
                 images.retain(|id, _| !all.image_names(id).is_empty());
@@ -233,13 +232,13 @@ impl Restore<'_> {
                 .map(|it| format!("the backup is partial: {it}")),
         );
         // A job must not start with an empty volume in place of one that the backup lacks.
-        let names = all.jobs.iter().flat_map(|it| it.spec.0.kept_volumes());
+        let names = all.missing.iter().filter_map(|text| {
+            let (name, _) = text.strip_prefix("volume ")?.split_once(": ")?;
+            Some(name)
+        });
         let lost = names.filter(|name| {
             !all.volumes.iter().any(|it| it.name == *name)
-                && all
-                    .missing
-                    .iter()
-                    .any(|it| it.starts_with(&format!("volume {name}:")))
+                && all.jobs.iter().any(|it| it.spec.0.keeps_volume(name))
         });
         for name in SortedSet::from_iter(lost.map(str::to_owned)) {
             self.skip_users_of(&name);
@@ -324,7 +323,7 @@ impl Restore<'_> {
                 .jobs
                 .iter()
                 .map(|it| &it.spec.0)
-                .filter(|it| it.named_volumes().any(|it| it == volume.name))
+                .filter(|it| it.uses_volume(&volume.name))
         };
         let able = nodes.iter().filter(|it| {
             is_live(it) && (volume.kind == VolumeKind::Process || it.containers.is_some())
@@ -355,14 +354,12 @@ impl Restore<'_> {
             self.cluster.local.backups.journal().restored,
         );
         let (mut placements, mut volumes) = (Vec::<Placement>::new(), Vec::new());
-        let unbound = self
-            .manifest
-            .jobs
-            .iter()
-            .map(|it| &it.spec.0)
-            .filter(|it| it.binding_volumes().next().is_none());
-        let local =
-            SortedSet::from_iter(unbound.flat_map(|it| it.kept_volumes()).map(str::to_owned));
+        let specs = self.manifest.jobs.iter().map(|it| &it.spec.0);
+        let pinned = Vec::from_iter(specs.filter(|it| it.is_pinned()));
+        let names = self.manifest.volumes.iter().map(|it| it.name.clone());
+        let local = SortedSet::from_iter(
+            names.filter(|name| pinned.iter().any(|it| it.keeps_volume(name))),
+        );
         let (mut unplaced, mut has_node) = (Vec::new(), SortedSet::new());
         for mut volume in std::mem::take(&mut self.manifest.volumes) {
             // A job that names its node would not follow a home elsewhere, and would start with an empty volume.
@@ -457,7 +454,7 @@ impl Restore<'_> {
             .jobs
             .iter()
             .map(|it| &it.spec.0)
-            .filter(|it| it.named_volumes().any(|it| it == volume.name))
+            .filter(|it| it.uses_volume(&volume.name))
             .peekable();
         users.peek().is_some() && users.all(|it| it.sharing.each_node)
     }
@@ -466,7 +463,7 @@ impl Restore<'_> {
         self.manifest.jobs.iter().any(|job| {
             [one, other]
                 .iter()
-                .all(|volume| job.spec.0.named_volumes().any(|it| it == volume.name))
+                .all(|volume| job.spec.0.uses_volume(&volume.name))
         })
     }
 
@@ -498,12 +495,9 @@ impl Restore<'_> {
             let is_running = running.iter().any(|it| {
                 !it.state.is_over() && (it.qualified_name() == job.name || it.id == job.name)
             });
-            let replaced = job
-                .spec
-                .0
-                .named_volumes()
-                .filter(|name| self.manifest.volumes.iter().any(|it| it.name == *name));
-            let has_several = replaced.count() > 1;
+            let names = self.manifest.volumes.iter().map(|it| &it.name);
+            let replaced = SortedSet::from_iter(names.filter(|it| job.spec.0.uses_volume(it)));
+            let has_several = replaced.len() > 1;
             if force && job.undeclared.is_some() && is_running && has_several {
                 let text = format!(
                     "job {} would restart between the restores of its volumes",

@@ -8,7 +8,8 @@ use starling_backup::manifest::{Archive, Volume};
 use starling_backup::retention::Part;
 use starling_peer::backup::Piece;
 use starling_sorted::{Order as _, SortedSet};
-use starling_wire::NodeId;
+use starling_wire::local_data::is_host_path;
+use starling_wire::{JobSpec, NodeId};
 
 use super::{Run, Saved};
 use crate::backups::inventory::Inventories;
@@ -56,7 +57,7 @@ impl Run<'_> {
         nodes: &Inventories,
     ) -> Result<(Vec<Source>, Vec<BTreeSet<String>>), ApiError> {
         let mut homes = self.cluster.list_volumes().await?.items;
-        homes.retain(|home| !starling_engine::is_local_data(&home.name));
+        homes.retain(|home| !is_host_path(&home.name));
         let mut sources = Vec::new();
         for home in &homes {
             let is_live = matches!(home.node_state, Some(NodeState::Alive | NodeState::Suspect));
@@ -187,15 +188,20 @@ impl Run<'_> {
                 });
             }
         }
-        sources
-            .retain(|source| !specs().any(|it| it.volumes_without_backup().contains(&source.name)));
+        let excluded = specs().flat_map(|it| it.volumes_listed(it.volumes_without_backup()));
+        let excluded = SortedSet::from_iter(excluded);
+        sources.retain(|source| !excluded.contains(&source.name));
         let (used, needed): (SortedSet<_>, SortedSet<_>) = (
             specs().flat_map(|it| it.named_volumes()).collect(),
             specs().flat_map(|it| it.kept_volumes()).collect(),
         );
         sources.retain(|it| needed.contains(&*it.name) || !used.contains(&*it.name));
+        let kept_by = |spec: &JobSpec| {
+            let names = sources.iter().map(|it| it.name.clone());
+            names.filter(|name| spec.keeps_volume(name)).collect()
+        };
         let together = specs()
-            .map(|it| it.kept_volumes().map(str::to_owned).collect())
+            .map(kept_by)
             .chain(homes.iter().map(|it| it.group.iter().cloned().collect()));
         let groups = connected(together.chain(sources.iter().map(|it| [it.name.clone()].into())));
         Ok((sources, groups))
