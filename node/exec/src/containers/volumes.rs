@@ -215,6 +215,10 @@ impl Containers {
     /// Gives a volume another name that is not in use. Runtimes cannot rename, so the data is copied. After an error
     /// the volume is unchanged.
     pub async fn rename_volume(&self, from: &str, to: &str) -> Result<(), RuntimeError> {
+        // The deletion would fail only after all data has been copied.
+        if let Some(user) = self.foreign_user(from).await {
+            return Err(RuntimeError::VolumeInUse(user));
+        }
         let renamed = match self.duplicate_volume(from, to).await {
             Ok(()) => self.delete_volume_soon(from).await,
             failed => failed,
@@ -266,16 +270,18 @@ impl Containers {
             .remove_volume(name, None::<RemoveVolumeOptions>);
         match removed.await {
             Err(error) if !is_missing(&error) => {
-                let mut others = self.foreign_containers().await.into_iter().flatten();
-                let user =
-                    others.find(|other| other.mounts.iter().any(|mount| mount.source == name));
-                Err(user.map_or_else(
-                    || request_failed(error),
-                    |user| RuntimeError::VolumeInUse(user.name),
-                ))
+                let user = self.foreign_user(name).await;
+                Err(user.map_or_else(|| request_failed(error), RuntimeError::VolumeInUse))
             }
             _ => Ok(()),
         }
+    }
+
+    /// The name of another tool's container that has a volume, even if it is stopped.
+    async fn foreign_user(&self, volume: &str) -> Option<String> {
+        let mut others = self.foreign_containers().await.into_iter().flatten();
+        let user = others.find(|other| other.mounts.iter().any(|mount| mount.source == volume));
+        user.map(|user| user.name)
     }
 
     /// Exports a volume as a stream of archive chunks.

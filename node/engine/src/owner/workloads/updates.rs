@@ -30,7 +30,7 @@ use crate::owner::replication::owner_set::may_act;
 use crate::owner::timers::Timer;
 use crate::{members, saved, text};
 pub(super) use rollout::Updates;
-use rollout::{Scope, Step};
+use rollout::{Conditions, Scope, Step};
 
 /// Interval at which an update checks whether it can advance.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -290,12 +290,16 @@ impl Owner {
             // The other side of a partition may have the capacity, so this side must not fail the update.
             updates.extend(id, ctx.now);
         }
-        let step = updates.advance(
-            job,
-            (old, &scope),
-            (lacks_capacity, unfetched.is_empty()),
-            ctx.now,
-        );
+        // The specs do not show an anonymous volume if no reachable node had the image at their submission.
+        let mut rows = old
+            .iter()
+            .flat_map(|old| ctx.volumes.local_homes(&old.spec));
+        let conditions = Conditions {
+            lacks_capacity,
+            is_fetched: unfetched.is_empty(),
+            has_anonymous_volume: rows.any(|(name, _)| job.spec.uses_volume(name)),
+        };
+        let step = updates.advance(job, (old, &scope), conditions, ctx.now);
         if let Some(trial) = updates
             .trials
             .get_mut(&id)

@@ -11,6 +11,7 @@ use starling_sorted::SortedSet;
 use starling_wire::{JobId, JobSpec, NodeId, Time};
 
 use super::features::{Kind, Set};
+use super::hosts::suits;
 use super::job;
 use super::model::{Field, Wish};
 use super::plan::Step;
@@ -231,7 +232,9 @@ impl<'a> Run<'a> {
     /// Puts the volumes of another tool on a machine, which adopts them as it does in `apply`. Returns whether `entry`
     /// learns of that in time. Otherwise the command fails.
     fn move_in(&mut self, spec: &JobSpec, slot: usize, entry: NodeId) -> bool {
-        let Some(home) = self.entry_from(slot) else {
+        // The other tool has run the job there.
+        let could_run = |node: &NodeId| suits(&self.world.machines[node], spec);
+        let Some(home) = self.entry_from(slot).filter(could_run) else {
             return false;
         };
         for name in spec.binding_volumes() {

@@ -6,6 +6,7 @@ use starling_engine::declared::Change;
 use starling_engine::{Command, Engine, Input, JobState, Target, TaskState};
 use starling_placement::Amounts;
 use starling_sorted::SortedSet;
+use starling_wire::job::Partition;
 use starling_wire::local_data::is_anonymous;
 
 use super::job;
@@ -95,22 +96,25 @@ impl Run<'_> {
             .collect();
         let is_needed = (self.plan.uses("lost-after") || self.plan.uses("copies"))
             && (gone.len() >= self.world.live().count() || self.plan.uses("leave"));
-        // Only the user can know whether the first task of a volume ever wrote to it.
-        let awaits_creator = self.engines().any(|engine| {
+        // Only the user can know whether the first task of a volume ever wrote to it, or whether a one-time job still runs.
+        let awaits_host = self.engines().any(|engine| {
             engine.jobs().any(|job| {
-                job.spec
-                    .binding_volumes()
-                    .any(|name| engine.volumes().all(|it| it.volume != name))
-                    && job.tasks.iter().any(|it| {
-                        it.state == TaskState::Starting
-                            && it.node.is_some_and(|node| gone.contains(&node))
-                    })
+                let mut volumes = job.spec.binding_volumes();
+                let creates_volume =
+                    volumes.any(|name| engine.volumes().all(|it| it.volume != name));
+                let is_one_time = job.spec.partition == Partition::Wait;
+                job.tasks.iter().any(|it| {
+                    let is_awaited = (creates_volume && it.state == TaskState::Starting)
+                        || (is_one_time
+                            && matches!(it.state, TaskState::Starting | TaskState::Running));
+                    is_awaited && it.node.is_some_and(|node| gone.contains(&node))
+                })
             })
         });
         let has_unused_spare = gone.len() > self.destroyed.len();
         if let Some(entry) = self
             .entry_from(0)
-            .filter(|_| is_needed || has_unused_spare || awaits_creator)
+            .filter(|_| is_needed || has_unused_spare || awaits_host)
         {
             for node in &gone {
                 self.world.command(

@@ -257,7 +257,7 @@ fn set(spec: &mut JobSpec, step: &Step, key: &str, value: &str) {
             container(spec).volumes.extend(mount.parse());
         }
         "image-volume" => {
-            container(spec);
+            container(spec).resolved.anonymous_volumes = true;
             spec.count = 1;
             spec.env.insert(IMAGE_VOLUME.into(), "/db".into());
         }

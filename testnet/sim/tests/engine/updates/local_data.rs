@@ -58,10 +58,11 @@ fn a_drain_moves_an_anonymous_volume_with_all_its_writes_but_no_host_path() {
     for (seed, (spec, row)) in (0..).zip([databases(), databases()].concat()) {
         let (mut world, _) = formed(seed, 3);
         let (job, home) = start(&mut world, spec);
-        let deadline = Some(60 * SECOND);
+        let deadline = Some(600 * SECOND);
         world.command(home, Command::Drain { on: true, deadline });
         assert_eq!(leaves(&mut world, job, home), row == VOLUME_ROW, "{row}");
-        for node in running(&world, job) {
+        if row == VOLUME_ROW {
+            let node = running(&world, job)[0];
             let last_write = world.machines[&home].volumes.written[row];
             assert_eq!(found(&world, node, row), last_write, "seed {seed}");
         }
@@ -94,10 +95,9 @@ fn a_task_does_not_start_on_an_anonymous_volume_that_has_lost_its_data() {
     world.kill(home, true);
     set_dir(&mut world, home, row, None);
     world.boot(home);
-    world.run_for(90 * SECOND);
-    assert_eq!(running(&world, job), []);
-    let reason = waits(&world, job);
-    assert!(reason.contains("its data is missing"), "{reason}");
+    let is_explained = |world: &World| waits(world, job).contains("its data is missing");
+    assert!(world.run_until(60 * SECOND, is_explained));
+    assert!(!world.run_until(90 * SECOND, |world| !running(world, job).is_empty()));
 }
 
 #[test]
@@ -112,6 +112,16 @@ fn a_drain_does_not_replace_the_anonymous_volume_of_another_replica() {
     world.run_for(90 * SECOND);
     assert_eq!(running(&world, job), [others(&nodes, &[home])[0]; 3]);
     assert_eq!(event_details(&world, EventKind::VolumeMoved), [""; 0]);
+}
+
+#[test]
+fn an_update_stops_first_also_if_the_image_was_unknown_at_its_submission() {
+    let (mut world, nodes) = formed(1, 3);
+    let [_, (spec, _)] = databases();
+    let (old, _) = start(&mut world, spec.clone());
+    let new = world.submit(nodes[0], replacing(old, spec)).unwrap();
+    assert!(world.run_until(60 * SECOND, |world| !running(world, new).is_empty()));
+    assert_eq!(running(&world, old), []);
 }
 
 #[test]

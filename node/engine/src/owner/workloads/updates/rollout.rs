@@ -63,6 +63,17 @@ pub(in crate::owner) struct Updates {
     pub(super) trials: SortedMap<JobId, Trial>,
 }
 
+/// What an update depends on, apart from its two jobs.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Conditions {
+    /// A new task fits on no node.
+    pub(super) lacks_capacity: bool,
+    /// The nodes of the next step have the images, files and secrets.
+    pub(super) is_fetched: bool,
+    /// A node has reported an anonymous volume that the new task takes over.
+    pub(super) has_anonymous_volume: bool,
+}
+
 impl Updates {
     /// Registers a job.
     pub(in crate::owner) fn insert(&mut self, job: &Job) {
@@ -158,9 +169,14 @@ impl Updates {
         &mut self,
         job: &Job,
         (old, scope): (Option<&Job>, &Scope),
-        (lacks_capacity, is_fetched): (bool, bool),
+        conditions: Conditions,
         now: Time,
     ) -> Step {
+        let Conditions {
+            lacks_capacity,
+            is_fetched,
+            has_anonymous_volume,
+        } = conditions;
         let usual = Update::default();
         let update = job.spec.update.as_deref().unwrap_or(&usual);
         let ready = ready_tasks(job, job.watch(), now);
@@ -227,7 +243,8 @@ impl Updates {
             Order::StartFirst => false,
             Order::StopFirst => true,
             Order::Automatic => {
-                let is_barred = old.is_some_and(|old| conflicts_with(&old.spec, &job.spec));
+                let is_barred = has_anonymous_volume
+                    || old.is_some_and(|old| conflicts_with(&old.spec, &job.spec));
                 is_barred || (lacks_capacity && since + CAPACITY_TIMEOUT <= now)
             }
         };
@@ -319,6 +336,16 @@ mod tests {
     use super::*;
     use crate::testing::{A, at, job};
 
+    const FREE: Conditions = Conditions {
+        lacks_capacity: false,
+        is_fetched: true,
+        has_anonymous_volume: false,
+    };
+    const FULL: Conditions = Conditions {
+        lacks_capacity: true,
+        ..FREE
+    };
+
     fn running(id: u64) -> Job {
         let mut job = job(id, 1);
         job.task_mut(0).unwrap().place(A, 1, None, None);
@@ -338,25 +365,25 @@ mod tests {
     fn the_old_task_stops_first_only_after_a_wait_for_capacity() {
         let (mut updates, old, mut new) = (Updates::default(), running(1), job(2, 1));
         assert_eq!(
-            updates.advance(&new, (Some(&old), &Scope::Whole), (true, true), at(0)),
+            updates.advance(&new, (Some(&old), &Scope::Whole), FULL, at(0)),
             advance(1, 0)
         );
         new.update.released = 1;
         assert_eq!(
-            updates.advance(&new, (Some(&old), &Scope::Whole), (true, true), at(2)),
+            updates.advance(&new, (Some(&old), &Scope::Whole), FULL, at(2)),
             Step::Wait
         );
         assert_eq!(
-            updates.advance(&new, (Some(&old), &Scope::Whole), (false, true), at(3)),
+            updates.advance(&new, (Some(&old), &Scope::Whole), FREE, at(3)),
             Step::Wait
         );
         assert_eq!(
-            updates.advance(&new, (Some(&old), &Scope::Whole), (true, true), at(3)),
+            updates.advance(&new, (Some(&old), &Scope::Whole), FULL, at(3)),
             advance(1, 1)
         );
         new.update.withdrawn = 1;
         assert_eq!(
-            updates.advance(&new, (Some(&old), &Scope::Whole), (true, true), at(4)),
+            updates.advance(&new, (Some(&old), &Scope::Whole), FULL, at(4)),
             Step::Withdraw
         );
     }
@@ -367,7 +394,7 @@ mod tests {
         new.update.released = 1;
         let within = Update::default().within_ms / 1_000;
         let steps = [0, within - 1, within]
-            .map(|now| updates.advance(&new, (Some(&old), &Scope::Whole), (false, true), at(now)));
+            .map(|now| updates.advance(&new, (Some(&old), &Scope::Whole), FREE, at(now)));
         assert!(matches!(
             steps,
             [Step::Wait, Step::Wait, Step::Fail(OnFailure::RollBack, _)]
