@@ -117,8 +117,8 @@ impl Journal {
         let _ = fs::remove_file(&self.path);
     }
 
-    /// Undoes a freeze that did not end normally.
-    pub(super) async fn recover(self) {
+    /// Undoes a freeze that did not end normally. Returns false if a container may still be paused.
+    pub(super) async fn recover(self) -> bool {
         self.resume().await;
         for _ in 0..ATTEMPTS {
             // A container runtime may still have been processing the request to pause.
@@ -130,8 +130,10 @@ impl Journal {
                 sleep(RETRY_DELAY).await;
             }
             if self.resume().await {
-                return self.finish().await;
+                self.finish().await;
+                return true;
             }
         }
+        false
     }
 }

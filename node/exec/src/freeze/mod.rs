@@ -44,6 +44,9 @@ pub enum FreezeError {
     /// A process did not stop in time, or a task was started, stopped or resumed. A retry may succeed.
     #[error("a task was started, stopped or resumed, or is blocked in the kernel")]
     Interrupted,
+    /// The container runtime has not resumed a container, despite retries.
+    #[error("a container is still paused; resume it with `docker unpause`, or restart its job")]
+    NotResumed,
     /// The tasks were thawed because this limit was reached.
     #[error("the tasks were frozen for the maximum of {}", crate::error::format_duration(*.0))]
     TimedOut(Duration),
@@ -296,13 +299,16 @@ impl Freeze {
         };
         let result = result.await;
         let is_resumed = journal.resume().await;
-        let duration = start.elapsed();
+        let mut duration = start.elapsed();
         shared.state.send_replace(State::default());
         if is_resumed {
             journal.finish().await;
         } else {
-            tracing::warn!("a frozen task could not be resumed; retrying");
-            journal.recover().await;
+            tracing::warn!(tasks = ?self.tasks, "a frozen task could not be resumed; retrying");
+            if !journal.recover().await {
+                return Err(FreezeError::NotResumed);
+            }
+            duration = start.elapsed();
         }
         result.map(|()| duration)
     }
