@@ -27,7 +27,7 @@ pub enum CopyKind {
     /// A policy or a user has asked for it.
     #[default]
     Requested,
-    /// Nobody has asked for it, so it freezes tasks only briefly and leaves ample disk space.
+    /// It was not requested, so it freezes tasks only briefly and leaves ample disk space.
     Default,
     /// A drain moves volumes that have no policy. It freezes tasks only briefly.
     Move,

@@ -24,7 +24,7 @@ use super::{VolumeTransfers, workers};
 const BEFORE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum duration of a freeze.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The same for a copy that nobody has asked for. It leaves time for the thaw within a second.
+/// The same for a copy that was not requested. It leaves time for the thaw within a second.
 const SHORT_FREEZE_TIMEOUT: Duration = Duration::from_millis(700);
 /// Maximum number of passes before a freeze.
 const MAX_LIVE_PASSES: u32 = 4;

@@ -1,4 +1,4 @@
-//! The disk space that a copy may take if nobody has asked for it.
+//! The disk space that a copy may take if it was not requested.
 
 use starling_engine::Engine;
 use starling_wire::volume_copies::CopyKind;

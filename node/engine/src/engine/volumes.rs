@@ -178,7 +178,7 @@ impl Engine {
         status.collect()
     }
 
-    /// Whether a copy of a volume is in progress that nobody has asked for. A user's copy cancels it.
+    /// Whether a copy of a volume is in progress that was not requested. A user's copy cancels it.
     pub fn is_copying_by_default(&self, volume: &str) -> bool {
         let sending = self.volumes.copies.sending(volume);
         sending.is_some_and(|it| !it.kind.is_requested())

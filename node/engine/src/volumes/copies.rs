@@ -60,7 +60,7 @@ pub(crate) struct Sending {
     /// The volumes, and the terms of their home.
     pub(crate) terms: SortedMap<String, u32>,
     pub(crate) kind: CopyKind,
-    /// The volumes whose copies nobody has asked for.
+    /// The volumes whose copies were not requested.
     pub(crate) defaults: Vec<String>,
     /// Its start as a date, and in the engine's time.
     pub(crate) taken: Time,

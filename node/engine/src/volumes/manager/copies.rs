@@ -409,7 +409,7 @@ impl Manager<'_> {
         }
     }
 
-    /// Discards a copy of this volume that nobody has asked for, so that a task or a user need not wait for it.
+    /// Discards a copy of this volume that was not requested, so that a task or a user need not wait for it.
     pub(super) fn cancel_default_copy(&mut self, volume: &str) {
         let sending = self.volumes.copies.sending(volume);
         if sending.is_some_and(|it| !it.kind.is_requested()) {

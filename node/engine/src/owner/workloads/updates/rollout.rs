@@ -63,7 +63,7 @@ pub(in crate::owner) struct Updates {
     pub(super) trials: SortedMap<JobId, Trial>,
 }
 
-/// What an update depends on, apart from its two jobs.
+/// The conditions of an update, apart from its two jobs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Conditions {
     /// A new task fits on no node.
