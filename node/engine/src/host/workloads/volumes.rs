@@ -94,7 +94,10 @@ impl Host {
                 if !ctx.volumes.kept_by(spec).is_empty()
                     || ctx.volumes.lost_with_namesake(spec, ctx.gossip).is_some()
                     || (spec.has_host_paths()
-                        && self.jobs_sharing_state(task.job, spec).next().is_some()) =>
+                        && self
+                            .jobs_sharing_state(task.job, spec, ctx.volumes)
+                            .next()
+                            .is_some()) =>
             {
                 self.workloads.delayed.insert(*task, start, ctx.now);
             }
@@ -153,11 +156,16 @@ impl Host {
         &'a self,
         job: JobId,
         spec: &'a JobSpec,
+        volumes: &'a Volumes,
     ) -> impl Iterator<Item = (JobId, &'a JobSpec)> {
+        let kept = volumes.kept_by(spec);
         let others = self.jobs.iter().filter(move |(other, _)| **other != job);
         others
             .filter_map(|(other, entry)| Some((*other, entry.spec.as_deref()?)))
-            .filter(|(_, theirs)| spec.shares_state_with(theirs))
+            .filter(move |(_, theirs)| {
+                spec.shares_state_with(theirs)
+                    || kept.iter().any(|it| theirs.keeps_as_anonymous(it))
+            })
     }
 
     /// The tasks of other jobs that the executor has, and that use the same data as `job`.
@@ -165,8 +173,9 @@ impl Host {
         &'a self,
         job: JobId,
         spec: &'a JobSpec,
+        volumes: &'a Volumes,
     ) -> impl Iterator<Item = (TaskId, &'a JobSpec)> {
-        self.jobs_sharing_state(job, spec)
+        self.jobs_sharing_state(job, spec, volumes)
             .flat_map(|(other, theirs)| self.executed(other).map(move |(task, _)| (*task, theirs)))
     }
 

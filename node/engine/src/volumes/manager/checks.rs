@@ -154,12 +154,12 @@ impl Manager<'_> {
         let mut has_started = false;
         for (task, spec, since) in self.host.delayed_starts() {
             let waiting = (task.job, &*spec, self.now.since(since));
-            let is_barred =
-                self.host
-                    .tasks_sharing_state(task.job, &spec)
-                    .any(|(other, theirs)| {
-                        must_wait(waiting, (other.job, theirs, self.host.is_stopping(other)))
-                    });
+            let is_barred = self
+                .host
+                .tasks_sharing_state(task.job, &spec, self.volumes)
+                .any(|(other, theirs)| {
+                    must_wait(waiting, (other.job, theirs, self.host.is_stopping(other)))
+                });
             if is_barred {
                 if self.now.since(since) > VERSION_TIMEOUT {
                     let (_, host, mut ctx) = self.split();
