@@ -43,7 +43,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("node/daemon/peer", "api content engine net views wire"),
     ("node/daemon/trust", "api engine gossip local net peer spawn spec views wire"),
     ("node/daemon/secrets", "api engine exec local peer placement spawn spec trust types units views"),
-    ("node/daemon/proxy", "exec lookup net peer placement spawn units views wire"),
+    ("node/daemon/proxy", "api exec lookup net peer placement spawn units views wire"),
     ("node/daemon/services", "api engine exec gossip local net peer placement proxy replace spawn units wire"),
     ("node/daemon/ingress", "api engine gossip local net outbound peer proxy replace secrets services spawn units views wire"),
     ("node/daemon/notify", "api outbound units"),

@@ -64,8 +64,12 @@ pub(crate) fn no_tls() -> Result<ClientConfig, HttpError> {
         .with_no_client_auth())
 }
 
+#[expect(
+    deprecated,
+    reason = "a second library for cryptography would enlarge the program"
+)]
 pub(crate) fn tls_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, HttpError> {
-    ClientConfig::builder_with_provider(starling_api::tls::provider())
+    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(HttpError::Tls)
 }
