@@ -223,8 +223,11 @@ impl Cluster {
             (jobs, nodes)
         };
         let (jobs, nodes) = self.local.read(look).await?;
-        let sources: BTreeSet<String> = jobs.iter().flat_map(Arrival::homeless).collect();
-        let call = &Survey(sources.into_iter().collect());
+        let homeless: BTreeSet<String> = jobs.iter().flat_map(Arrival::homeless).collect();
+        let pinned = jobs.iter().flat_map(Arrival::pinned_volumes);
+        let mut sources = homeless.clone();
+        sources.extend(pinned.map(str::to_owned));
+        let call = &Survey(Vec::from_iter(sources));
         let answers = join_all(nodes.into_iter().map(|(node, name, is_live)| async move {
             let found = match is_live {
                 _ if node == self.net.node() => self.local.survey(call.0.clone()).await,
@@ -241,7 +244,7 @@ impl Cluster {
             }
         }
         let mut plan = plan::plan(&jobs, &surveyed)?;
-        plan.note_unchecked(&unchecked, &call.0);
+        plan.note_unchecked(&unchecked, &Vec::from_iter(homeless));
         Ok(plan)
     }
 

@@ -59,6 +59,12 @@ impl Arrival {
         volumes.map(str::to_owned).chain(paths).collect()
     }
 
+    /// The volumes that a new pinned job expects on its node.
+    pub(super) fn pinned_volumes(&self) -> impl Iterator<Item = &str> {
+        let is_pinned = self.is_new_writer && self.spec.is_pinned();
+        self.spec.kept_volumes().filter(move |_| is_pinned)
+    }
+
     pub(super) fn has_questions(&self) -> bool {
         self.is_new_writer || !self.spec.project.is_empty() || !self.homeless().is_empty()
     }
@@ -224,7 +230,11 @@ pub(super) fn plan(
         let home = home.or_else(|| job.homes.values().next().copied());
         if job.is_new_writer {
             inherit_local_data(&mut plan, job, &sites, home)?;
-            find_stranded(&mut plan, job, surveyed, home);
+            let stranded = stranded_predecessor(job, surveyed, home);
+            if let Some(text) = stranded.or_else(|| stranded_volume(job, surveyed)) {
+                plan.warnings.push(format!("warning: {text}"));
+                plan.misses.push(text);
+            }
         }
         find_writers(&mut plan, job, &sites, home);
     }
@@ -326,13 +336,12 @@ fn inherit_local_data(
     Ok(())
 }
 
-/// Notes a predecessor that runs with its data on a node where the job will not.
-fn find_stranded(
-    plan: &mut Plan,
+/// Describes a predecessor that runs with its data on a node where the job will not.
+fn stranded_predecessor(
     job: &Arrival,
     surveyed: &SortedMap<NodeId, Surveyed>,
     home: Option<NodeId>,
-) {
+) -> Option<String> {
     let runs_predecessor = |site: &&Surveyed| {
         let mut containers = site.found.containers.iter();
         containers.any(|container| {
@@ -344,17 +353,32 @@ fn find_stranded(
         .nodes
         .iter()
         .filter(|node| home.is_none_or(|home| home == **node));
-    if possible.all(|node| site(node).is_none())
-        && let Some(site) = job.nodes.iter().chain(&job.others).find_map(site)
-    {
-        let text = format!(
-            "Compose runs {} with its data on {}, but the job is pinned to another node or has its home there",
-            job.label(),
-            site.name.label()
-        );
-        plan.warnings.push(format!("warning: {text}"));
-        plan.misses.push(text);
+    if possible.any(|node| site(node).is_some()) {
+        return None;
     }
+    let site = job.nodes.iter().chain(&job.others).find_map(site)?;
+    Some(format!(
+        "Compose runs {} with its data on {}, but the job is pinned to another node or has its home there",
+        job.label(),
+        site.name.label()
+    ))
+}
+
+/// Describes a volume that exists only on a node that the job's pin excludes, as after `docker compose down`.
+fn stranded_volume(job: &Arrival, surveyed: &SortedMap<NodeId, Surveyed>) -> Option<String> {
+    job.pinned_volumes().find_map(|name| {
+        let has_volume = |site: &&Surveyed| site.found.present.contains(name);
+        let is_absent = |node| surveyed.get(node).is_some_and(|site| !has_volume(&site));
+        if !job.nodes.iter().all(is_absent) {
+            return None;
+        }
+        let mut others = job.others.iter().filter_map(|node| surveyed.get(node));
+        Some(format!(
+            "the volume {name} is on {}, but {} is pinned to another node, where it starts with an empty one",
+            others.find(has_volume)?.name.label(),
+            job.label()
+        ))
+    })
 }
 
 /// Ties a job without a predecessor to the only node on which its directories have files.

@@ -140,6 +140,19 @@ fn a_take_over_that_would_miss_the_data_is_refused() {
 }
 
 #[test]
+fn a_take_over_is_refused_if_the_pin_excludes_the_only_node_with_the_volume() {
+    for (pinned_node, is_refused) in [(Found::default(), true), (having("shop_db"), false)] {
+        let mut job = database(&["shop_db:/data"]);
+        job.spec.constraints.push("name=nuc".parse().unwrap());
+        job.others = job.nodes.split_off(1);
+        let plan = decide(job, [pinned_node, having("shop_db")]).unwrap();
+        assert_eq!(plan.check(true).is_err(), is_refused);
+        assert_eq!(plan.warnings.len(), usize::from(is_refused));
+        assert!(plan.inheritances.is_empty());
+    }
+}
+
+#[test]
 fn only_a_take_over_replaces_the_anonymous_volume_that_a_job_has_had() {
     for (own, differs) in [("earlier", true), (RANDOM, false)] {
         let mut job = database(&[]);
