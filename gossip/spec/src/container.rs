@@ -219,6 +219,33 @@ pub(crate) fn clean_path(path: &str) -> String {
     format!("/{}", parts.collect::<Vec<_>>().join("/"))
 }
 
+/// The parts of an image reference, which need not be valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ImageName<'a> {
+    /// The registry and the repository.
+    pub path: &'a str,
+    /// The tag, without its colon.
+    pub tag: Option<&'a str>,
+    /// The digest, without its `@`.
+    pub digest: Option<&'a str>,
+}
+
+impl<'a> ImageName<'a> {
+    /// Splits a reference.
+    pub fn of(image: &'a str) -> Self {
+        let (name, digest) = match image.split_once('@') {
+            Some((name, digest)) => (name, Some(digest)),
+            None => (image, None),
+        };
+        // A colon before the last slash belongs to a registry's port.
+        let (path, tag) = match name.rsplit_once(':') {
+            Some((path, tag)) if !tag.contains('/') => (path, Some(tag)),
+            _ => (name, None),
+        };
+        Self { path, tag, digest }
+    }
+}
+
 /// Checks that `image` is a valid image reference. The tag and the digest are optional.
 pub fn check_image(image: &str) -> Result<(), SpecError> {
     let wrong = |problem: String| {
@@ -235,21 +262,13 @@ pub fn check_image(image: &str) -> Result<(), SpecError> {
         ));
     }
     let shown = || image.escape_debug().take(60).collect::<String>();
-    let (name, digest) = match image.split_once('@') {
-        Some((name, digest)) => (name, Some(digest)),
-        None => (image, None),
-    };
+    let ImageName { path, tag, digest } = ImageName::of(image);
     if let Some(digest) = digest {
         let hex = digest.strip_prefix("sha256:").unwrap_or_default();
         if hex.len() != 64 || !hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
             return wrong(format!("`{}` has an invalid sha256 digest", shown()));
         }
     }
-    // A colon before the last slash belongs to a registry's port.
-    let (path, tag) = match name.rsplit_once(':') {
-        Some((path, tag)) if !tag.contains('/') => (path, Some(tag)),
-        _ => (name, None),
-    };
     if let Some(tag) = tag {
         let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
         let good = tag.starts_with(word) && tag.chars().all(|c| word(c) || ".-".contains(c));

@@ -25,6 +25,7 @@ mod permissions;
 pub mod plan;
 mod ports;
 pub mod quotas;
+mod renames;
 mod rollout;
 mod run_once;
 mod secrets;

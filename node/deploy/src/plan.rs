@@ -21,7 +21,7 @@ use starling_spec::version::Transition;
 use crate::quotas::QuotaChange;
 use crate::source::Source;
 use crate::watch::describe_health;
-use crate::{DeployError, Deployer, addresses, images, sizing};
+use crate::{DeployError, Deployer, addresses, images, renames, sizing};
 
 /// The name under which a service's missing replicas are reported as a difference.
 const REPLICAS: &str = "replicas";
@@ -194,6 +194,7 @@ impl Plan {
             if jobs.iter().any(|one| one.job.on == Some(RunsOn::EachNode)) {
                 plan.replace_per_node_jobs(&jobs, &existing);
             }
+            renames::check(&plan, wanted, &existing)?;
             for (project, declared) in declarations {
                 plan.compare_update_settings(&jobs, project, &declared);
             }

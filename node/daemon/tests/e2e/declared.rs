@@ -388,6 +388,25 @@ async fn a_renamed_service_takes_over_the_port_the_route_and_the_volume() {
 }
 
 #[tokio::test]
+async fn a_renamed_service_does_not_start_beside_its_old_name_on_the_same_data() {
+    let world = World::of(1).await;
+    let old = service(&world, "db", 1, "volumes = ['home_data']");
+    let file = write(&world, &old);
+    world.cli(0, &["apply", "-f", &file]).await.ok();
+    write(&world, &old.replace("name = 'db'", "name = 'store'"));
+    let refusal = world.cli(0, &["apply", "-f", &file]).await.fails(1);
+    assert!(refusal.contains("--prune"), "{refusal}");
+    // Another program may share the volume.
+    write(
+        &world,
+        &service(&world, "dump", 1, "volumes = ['home_data']"),
+    );
+    world.cli(0, &["apply", "-f", &file]).await.ok();
+    processes_are(&world, &["db-1", "dump-1"]).await;
+    world.end().await;
+}
+
+#[tokio::test]
 async fn a_check_uses_the_quota_that_the_file_sets() {
     let world = World::of(1).await;
     world
