@@ -385,11 +385,18 @@ impl JobSpec {
 
     /// Whether the job is pinned to a node by name, or runs on each node. It then uses that node's data.
     pub fn is_pinned(&self) -> bool {
-        let names_node = self.constraints.iter().any(|constraint| {
-            let one = constraint.operator != Operator::IsNot && constraint.values.len() == 1;
-            constraint.key == "name" && one
-        });
-        names_node || self.sharing.each_node
+        self.pinned_node().is_some() || self.sharing.each_node
+    }
+
+    /// The name of the only node that its constraints allow.
+    pub fn pinned_node(&self) -> Option<&str> {
+        self.constraints.iter().find_map(|constraint| {
+            let is_pin = constraint.key == "name" && constraint.operator != Operator::IsNot;
+            match &constraint.values[..] {
+                [name] if is_pin => Some(name.as_str()),
+                _ => None,
+            }
+        })
     }
 
     /// The named volumes that bind the tasks to the node that stores them. A pinned job has none.

@@ -25,7 +25,13 @@ pub(super) fn describe_node(spec: &JobSpec, excluded: &[(NodeId, Exclusion)]) ->
         )),
         _ => None,
     });
-    refusal.unwrap_or_else(|| describe_able_node(spec).to_owned())
+    refusal.unwrap_or_else(|| match spec.pinned_node() {
+        Some(name) => format!(
+            "{}: {name}, to which it is pinned",
+            describe_able_node(spec)
+        ),
+        None => describe_able_node(spec).to_owned(),
+    })
 }
 
 const fn describe_able_node(spec: &JobSpec) -> &'static str {
