@@ -128,6 +128,14 @@ impl NodeFindings {
                 is_without_backup: status.is_without_backup,
             }));
         }
+        for volume in engine.stale_volumes() {
+            if let Some(error) = engine.stale_volume_error(volume) {
+                let text = format!(
+                    "another program would find outdated data in volume {volume}, which has moved: {error}"
+                );
+                found.problems.push((HealthLevel::Warning, None, text));
+            }
+        }
         let restricted = engine.roster().restricted_projects();
         let acting = engine
             .jobs()

@@ -263,6 +263,9 @@ impl VolumeTransfers {
         };
         let fetched = async {
             self.check_target_space(&volume, total, kind).await?;
+            if kind == CopyKind::Move {
+                self.check_names_are_free(volume.clone()).await?;
+            }
             fetch.await.map_err(|error| error.to_string())
         };
         tokio::pin!(fetched);
@@ -284,6 +287,16 @@ impl VolumeTransfers {
                 return reply.finish().await.ok();
             }
         }
+    }
+
+    /// Fails if stale data keeps one of the volumes from being unpacked here. Their names are separated by commas.
+    async fn check_names_are_free(&self, volumes: String) -> Result<(), String> {
+        let error = self.handle.read(move |engine| {
+            let mut names = volumes.split(", ");
+            names.find_map(|name| engine.stale_volume_error(name).map(str::to_owned))
+        });
+        let error = error.await.map_err(|error| error.to_string())?;
+        error.map_or(Ok(()), Err)
     }
 
     /// Restores a group of volumes from their copies. After an error the volumes are unchanged.

@@ -209,6 +209,12 @@ impl Engine {
         stale.map(|(name, _)| name.as_str())
     }
 
+    /// Why the stale data of a volume cannot be set aside. Until it is, the volume cannot move to this node.
+    pub fn stale_volume_error(&self, volume: &str) -> Option<&str> {
+        let name = self.stale_volumes().find(|name| *name == volume)?;
+        self.volumes.local.all.get(name)?.error.as_deref()
+    }
+
     /// How often this node has promoted copies because their home was lost, since its start.
     pub const fn volume_failovers(&self) -> u64 {
         self.volumes.copies.failovers

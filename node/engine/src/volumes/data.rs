@@ -266,6 +266,11 @@ impl LocalVolume {
         if self.record.copied.take().is_some() || self.record.written == Time::ZERO {
             self.record.written = date;
         }
+        // Before the first task, adopted data may still have belonged to the container of another tool.
+        if self.final_failed && !self.was_written {
+            self.failed_holders.clear();
+            (self.error, self.retry) = (None, Time::ZERO);
+        }
         (self.in_use, self.was_written, self.final_failed) = (true, true, false);
     }
 

@@ -3,6 +3,7 @@
 //! The default copy takes no part in leases, confirmations or the comparison of ages. It therefore delays no task, and
 //! only a user or a drain promotes it.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use starling_gossip::{Gossip, is_metered};
@@ -88,6 +89,12 @@ impl Volumes {
         names.cloned().collect()
     }
 
+    /// Whether a job has set `copies=0` on a volume, so that its data may be lost.
+    pub(crate) fn is_dispensable(&self, volume: &str) -> bool {
+        let mut names = self.local.usages.values().flat_map(|it| &it.without_copies);
+        names.any(|name| name == volume)
+    }
+
     /// Whether a drain has copied a volume while its tasks run. It then fits elsewhere, so they may be stopped.
     pub(crate) fn is_ready_to_move(&self, volume: &str) -> bool {
         self.groups().iter().any(|group| {
@@ -120,7 +127,9 @@ impl Volumes {
         for tier in &mut tiers {
             tier.order_by_cached_key(|node| {
                 let rank = StaticHash::of(&[group.volumes[0].as_bytes(), &node.0].concat());
-                (!has_copy(node), rank.0)
+                let mut volumes = self.members(group);
+                let has_failed = volumes.any(|volume| volume.failed_holders.contains_key(node));
+                (has_failed, Reverse(holders.get(node)), rank.0)
             });
         }
         tiers.concat()

@@ -151,6 +151,28 @@ fn a_drain_moves_all_volumes_of_a_service_with_their_last_writes() {
 }
 
 #[test]
+fn a_drain_avoids_a_former_home_that_cannot_set_its_old_data_aside() {
+    for seed in 0..8 {
+        let (mut world, _) = world(seed, 3);
+        let (db, first, _) = start(&mut world, service(&["db"]));
+        let mounted = &mut world.machines.get_mut(&first).unwrap().volumes.mounted;
+        mounted.insert("db".into());
+        let mut home = first;
+        for deadline in [20 * SECOND, 10 * MINUTE] {
+            drain(&mut world, home, deadline);
+            let has_moved = |world: &World| running(world, db).iter().any(|node| *node != home);
+            assert!(world.run_until(MINUTE, has_moved), "seed {seed}");
+            let (on, deadline) = (false, None);
+            ask(&mut world, home, Command::Drain { on, deadline }).unwrap();
+            home = host_of(&mut world, db);
+            world.run_for(3 * MINUTE);
+        }
+        let error = world.engine(first).unwrap().stale_volume_error("db");
+        assert!(error.is_some(), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_service_whose_volume_cannot_move_runs_until_the_deadline() {
     let (mut world, _) = world(1, 3);
     let (db, home, _) = start(&mut world, service(&["db"]));

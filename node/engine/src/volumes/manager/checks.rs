@@ -92,6 +92,7 @@ impl Manager<'_> {
             let follows_task = is_anonymous(&home.volume)
                 && home.node.is_some()
                 && self.volumes.copies.origin(home).is_none();
+            let is_dispensable = self.volumes.is_dispensable(&home.volume);
             self.update(&home.volume, |volume| {
                 volume.source = None;
                 let term = is_home.then_some(home.term);
@@ -114,12 +115,13 @@ impl Manager<'_> {
                         .copy_begun
                         .is_some_and(|at| volume.idle_since.since(at) >= CHECK_INTERVAL);
                 let has_written = !volume.record.is_enforced && (is_writing || has_exited_uncopied);
-                volume.record.has_diverged =
-                    home.node.is_some() && (has_written || volume.record.has_diverged);
+                let is_abandoned = follows_task && !is_dispensable && volume.has_data();
+                volume.record.has_diverged = home.node.is_some()
+                    && (has_written || is_abandoned || volume.record.has_diverged);
                 // A job that names its node keeps that node's data, whichever node is the home.
                 let is_tie = before == Some(home.term);
                 volume.record.invalid =
-                    !(has_pinned_job || follows_task || (is_tie && volume.record.pinned));
+                    !(has_pinned_job || ((is_tie || follows_task) && volume.record.pinned));
                 (volume.error, volume.retry) = (None, Time::ZERO);
             });
             self.volumes.release(&home.volume);

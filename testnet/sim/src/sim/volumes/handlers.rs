@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use starling_engine::{Input, Unpack, VolumeEffect, VolumeEvent};
+use starling_wire::volume_copies::CopyKind;
 use starling_wire::{Digest, JobSpec, NodeId, StaticHash, TaskId, Time, VolumePart};
 
 use super::{
@@ -13,6 +14,8 @@ use crate::sim::anonymous_volume;
 use crate::sim::machine::Machine;
 use crate::sim::queue::Action;
 use crate::sim::world::World;
+
+const STILL_MOUNTED: &str = "a stopped container mounts the volume";
 
 impl Machine {
     /// Tasks write to their volumes as long as they run.
@@ -134,13 +137,18 @@ impl World {
                     .ok_or_else(|| "no node has its content".to_owned());
                 self.answer_volume(at, CHECK_DELAY, VolumeEvent::Copied { volume, to, copied });
             }
-            VolumeEffect::Copy { volumes, to, .. } => self.copy_volumes(at, &volumes, &to),
+            VolumeEffect::Copy {
+                volumes, to, kind, ..
+            } => self.copy_volumes(at, &volumes, &to, kind),
             VolumeEffect::MarkDiverged { aside, .. } => {
                 machine.volumes.diverged.insert(aside);
             }
             VolumeEffect::Unpack(copies) => self.unpack_volumes(at, copies),
             VolumeEffect::Clear { volume, aside } => {
-                let result = Ok(machine.volumes.clear(&volume, aside).into_iter().collect());
+                let result = match machine.volumes.mounted.contains(&volume) {
+                    true => Err(STILL_MOUNTED.to_owned()),
+                    false => Ok(machine.volumes.clear(&volume, aside).into_iter().collect()),
+                };
                 self.answer_volume(at, CHECK_DELAY, VolumeEvent::Cleared { volume, result });
             }
             // A machine has only one anonymous volume for each job.
@@ -161,7 +169,7 @@ impl World {
         passes && self.machines.at(other).is_up()
     }
 
-    fn copy_volumes(&mut self, at: u32, names: &[String], to: &[NodeId]) {
+    fn copy_volumes(&mut self, at: u32, names: &[String], to: &[NodeId], kind: CopyKind) {
         let mut takes = Duration::from_millis(self.rng.random_range(CAPTURE_DELAY_MS));
         let volumes = &mut self.machines.at_mut(at).volumes;
         let forms = names.iter().flat_map(|name| [(name, false), (name, true)]);
@@ -184,7 +192,8 @@ impl World {
                 .machines
                 .find(node)
                 .filter(|to| self.is_reachable(at, *to))
-                .filter(|_| !self.machines.at(at).volumes.fails_copies);
+                .filter(|_| !self.machines.at(at).volumes.fails_copies)
+                .filter(|to| kind != CopyKind::Move || self.has_free_names(*to, names));
             for (name, captured) in names.iter().zip(&captured) {
                 let copied = match (*captured, target) {
                     (Some((content, dir)), Some(to)) => {
@@ -203,6 +212,16 @@ impl World {
                 self.answer_volume(at, takes, VolumeEvent::Copied { volume, to, copied });
             }
         }
+    }
+
+    /// Whether no stale data keeps these volumes from moving to a machine.
+    fn has_free_names(&self, at: u32, names: &[String]) -> bool {
+        let mut engine = self.machines.at(at).engine.iter();
+        engine.all(|engine| {
+            names
+                .iter()
+                .all(|name| engine.stale_volume_error(name).is_none())
+        })
     }
 
     /// The content of a copy, from this machine or a reachable one.
@@ -225,7 +244,15 @@ impl World {
         };
         let fetch = |copy: &Unpack| self.find_content(at, copy.parts.first()?.content);
         let dirs: Option<Vec<VolumeDir>> = copies.iter().map(fetch).collect();
-        let problem = dirs.is_none().then(|| "no node has its content".to_owned());
+        let mounted = &self.machines.at(at).volumes.mounted;
+        let is_mounted = copies.iter().any(|copy| mounted.contains(&copy.volume));
+        let dirs = dirs.filter(|_| !is_mounted);
+        let cause = if is_mounted {
+            STILL_MOUNTED
+        } else {
+            "no node has its content"
+        };
+        let problem = dirs.is_none().then(|| cause.to_owned());
         let volume = copies[0].volume.clone();
         let volumes = &mut self.machines.at_mut(at).volumes;
         for (copy, mut dir) in copies.into_iter().zip(dirs.unwrap_or_default()) {

@@ -115,6 +115,31 @@ fn a_drain_does_not_replace_the_anonymous_volume_of_another_replica() {
 }
 
 #[test]
+fn the_data_that_the_first_replica_of_a_scaled_job_leaves_is_reported() {
+    let (mut world, nodes) = formed(1, 3);
+    let [_, (spec, _)] = databases();
+    let (job, home) = start(&mut world, spec);
+    ask(&mut world, nodes[0], Command::Scale { job, count: 2 }).unwrap();
+    assert!(leaves(&mut world, job, home));
+    world.kill(home, true);
+    world.run_for(30 * SECOND);
+    world.boot(home);
+    let is_reported = |world: &World| world.machines[&home].volumes.has_diverged();
+    assert!(world.run_until(60 * SECOND, is_reported));
+}
+
+#[test]
+fn an_adopted_anonymous_volume_is_copied_although_its_task_starts_late() {
+    let (mut world, nodes) = formed(1, 2);
+    let [_, (spec, row)] = databases();
+    ask(&mut world, nodes[0], Command::AdoptVolume(row.into())).unwrap();
+    world.run_for(20 * SECOND);
+    start(&mut world, spec);
+    let is_copied = |world: &World| !copies(world, nodes[0], row).is_empty();
+    assert!(world.run_until(90 * SECOND, is_copied));
+}
+
+#[test]
 fn an_update_stops_first_also_if_the_image_was_unknown_at_its_submission() {
     let (mut world, nodes) = formed(1, 3);
     let [_, (spec, _)] = databases();
@@ -248,6 +273,8 @@ fn a_pinned_service_does_not_start_empty_on_its_reinstalled_machine() {
         world.run_for(10 * SECOND);
         let home = running(&world, job)[0];
         world.lose(home);
+        let names_node = |world: &World| waits(world, job).contains("n2");
+        assert!(world.run_until(60 * SECOND, names_node), "{row}");
         world.boot(spare);
         assert!(!leaves(&mut world, job, home), "{row}");
         ask(&mut world, entry, Command::ForgetVolume(row.into())).unwrap();
