@@ -218,7 +218,7 @@ fn ambiguous(what: &str, sites: &[(NodeId, &Surveyed)], remedy: String) -> ApiEr
     ApiError::new(codes::AMBIGUOUS, text).with_remedy(remedy)
 }
 
-/// Fails if several nodes have the data of a job.
+/// Fails if several nodes have the data of a job, or if Compose runs it beside its home.
 pub(super) fn plan(
     jobs: &[Arrival],
     surveyed: &SortedMap<NodeId, Surveyed>,
@@ -231,6 +231,10 @@ pub(super) fn plan(
         if job.is_new_writer {
             inherit_local_data(&mut plan, job, &sites, home)?;
             let stranded = stranded_predecessor(job, surveyed, home);
+            if let Some(text) = stranded.as_ref().filter(|_| !job.spec.is_pinned()) {
+                let remedy = "stop that container, which has other data than the job; `starling volume ls` shows the home, and `starling volume adopt NAME NODE --force` changes it";
+                return Err(ApiError::new(codes::IMPOSSIBLE, text.clone()).with_remedy(remedy));
+            }
             if let Some(text) = stranded.or_else(|| stranded_volume(job, surveyed)) {
                 plan.warnings.push(format!("warning: {text}"));
                 plan.misses.push(text);
@@ -357,8 +361,12 @@ fn stranded_predecessor(
         return None;
     }
     let site = job.nodes.iter().chain(&job.others).find_map(site)?;
+    let tie = match job.spec.is_pinned() {
+        true => "is pinned to",
+        false => "has its home on",
+    };
     Some(format!(
-        "Compose runs {} with its data on {}, but the job is pinned to another node or has its home there",
+        "Compose runs {} with its data on {}, but the job {tie} another node",
         job.label(),
         site.name.label()
     ))

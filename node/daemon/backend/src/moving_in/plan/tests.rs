@@ -153,6 +153,15 @@ fn a_take_over_is_refused_if_the_pin_excludes_the_only_node_with_the_volume() {
 }
 
 #[test]
+fn a_job_does_not_start_while_compose_runs_it_on_other_data() {
+    let mut job = database(&["shop_db:/data"]);
+    job.homes.insert("shop_db".into(), NODES[0]);
+    let found = [having("shop_db"), running("shop", "shop_db")];
+    let refusal = decide(job, found).err().unwrap();
+    assert!(refusal.message.contains("data on mini"), "{refusal:?}");
+}
+
+#[test]
 fn only_a_take_over_replaces_the_anonymous_volume_that_a_job_has_had() {
     for (own, differs) in [("earlier", true), (RANDOM, false)] {
         let mut job = database(&[]);
