@@ -17,7 +17,7 @@ fn is_renamed(old: &JobRequest, new: &JobRequest) -> bool {
         && new.is_service()
         && old.project == new.project
         && old_image == new_image
-        && old.command == new.command
+        && (old_image.is_some() || old.command == new.command)
         && shares_state(old, [new])
 }
 
