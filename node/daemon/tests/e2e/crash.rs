@@ -30,12 +30,12 @@ async fn tasks_outlive_daemons(world: &mut World, at_once: bool) {
     let killed: Vec<usize> = (0..world.fleet.members.len()).collect();
     let state_dir = world.root().to_owned();
     let count = 4;
-    let job = world
-        .client(0)
-        .submit(&shell(count, &gated_script(&state_dir)))
-        .await
-        .unwrap()
-        .job;
+    // On a busy machine, the first daemon marks the others dead before they have started.
+    let request = JobRequest {
+        replace_after: Some("5m".into()),
+        ..shell(count, &gated_script(&state_dir))
+    };
+    let job = world.client(0).submit(&request).await.unwrap().job;
     let before = world
         .job_when(0, &job, |job| {
             job.tasks
