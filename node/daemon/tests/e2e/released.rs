@@ -310,7 +310,8 @@ async fn a_project_is_adopted_during_an_update_and_obeys_the_old_client() {
             "{patient}\nready = {{ command = ['test', '-e', '{}/go{version}'], timeout = '30s' }}",
             world.root().display()
         );
-        let backup = "[[job]]\nproject = 'home'\nname = 'backup'\nschedule = '0 3 29 2 *'\ncommand = ['true']";
+        // The command of 0.4.0 cannot read `wait`, which is now the default policy of a schedule.
+        let backup = "[[job]]\nproject = 'home'\nname = 'backup'\nschedule = '0 3 29 2 *'\npartition = 'keep'\ncommand = ['true']";
         let db = declared::service(world, "db", 1, &format!("{patient}\nvolumes = ['data']"));
         declared::write(
             world,

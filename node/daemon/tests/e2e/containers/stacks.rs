@@ -250,7 +250,7 @@ async fn a_media_stack() {
     );
     let stack = Stack::make(&runtime, &world, "media", &variables);
     let elsewhere = stack.run(&world, "apply", Some("node-1")).await.fails(2);
-    assert!(elsewhere.contains("--on node-0"), "{elsewhere}");
+    assert!(elsewhere.contains("must run on node-1"), "{elsewhere}");
     let (_, mut warnings) = stack.apply(&world).await;
     warnings.dedup();
     assert_eq!(warnings, ["container_name"]);
