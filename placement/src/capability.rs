@@ -53,6 +53,7 @@ capabilities! {
     PREFETCH: "prefetch" = "supported", "fetching before an update";
     TARGET_SOURCES: "target-sources" = "supported", "`backlog`, and `p95` by name or by route";
     CONTAINER_OPTIONS: "container-options" = "supported", "hooks, startup probes, values of the task in variables, and NFS volumes";
+    SEALED_WORDS: "sealed-words" = "supported", "secrets in commands, checks and labels";
 }
 
 impl Capability {

@@ -2,6 +2,7 @@
 //! and commands, and judges by processes, ports and files.
 
 pub(crate) mod app;
+mod backups;
 mod faults;
 mod history;
 mod judge;
@@ -22,7 +23,7 @@ use faults::Fault;
 /// Inject faults into real daemons, and verify what they have acknowledged
 ///
 /// By default, runs a stream of jobs on five daemons. With --seeds, plays random faults and commands against services,
-/// and checks their processes, ports and files. Requires root and iproute2: the daemons run in namespaces, on small
+/// and checks their processes, ports and files. Requires root and iproute2, and with --seeds also git and restic: the daemons run in namespaces, on small
 /// dedicated disks. Everything is removed afterwards.
 #[derive(clap::Args)]
 pub(crate) struct Args {

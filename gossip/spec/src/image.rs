@@ -12,6 +12,9 @@ pub struct ResolvedImage {
     /// Whether the image, or that of the previous version, declares a volume at a path where the job mounts nothing.
     #[serde(rename = "v", skip_serializing_if = "std::ops::Not::not")]
     pub anonymous_volumes: bool,
+    /// The images that the previous version ran, if it has recorded none. A rollback returns to them.
+    #[serde(rename = "p", skip_serializing_if = "Vec::is_empty")]
+    pub previous: Vec<ImageId>,
 }
 
 impl ResolvedImage {
@@ -58,6 +61,23 @@ pub fn registry_host(image: &str) -> Option<&str> {
     let (first, _) = image.split_once('/')?;
     let is_host = first.contains(['.', ':']) || first == "localhost";
     (is_host && !["docker.io", "index.docker.io"].contains(&first)).then_some(first)
+}
+
+impl crate::JobSpec {
+    /// Records the images that this version ran, if it has recorded none and a `later` version knows them.
+    pub fn learn_images_from(&mut self, later: &Self) {
+        let mut has_changed = false;
+        for container in self
+            .containers_mut()
+            .filter(|it| it.resolved.ids.is_empty())
+        {
+            if let Some(same) = later.containers().find(|it| it.image == container.image) {
+                container.resolved.ids.clone_from(&same.resolved.previous);
+                has_changed |= !container.resolved.ids.is_empty();
+            }
+        }
+        self.original.take_if(|_| has_changed);
+    }
 }
 
 impl crate::Container {

@@ -293,6 +293,8 @@ impl JobSpec {
         let shares =
             sharing.gang || sharing.has_affinity() || self.priority() == Priority::BestEffort;
         let is_dynamic = self.has_dynamic_port() || self.ports().iter().any(|port| port.host == 0);
+        let mut variables = self.secrets.iter().map(|secret| &secret.variable);
+        let has_sealed_words = variables.any(|name| name.starts_with(crate::secrets::SEALED_WORD));
         let of = |asked: bool, implied: fn() -> Constraint| asked.then(implied);
         let needs = |asked: bool, capability: Capability| asked.then(|| capability.constraint());
         let all = [
@@ -318,6 +320,7 @@ impl JobSpec {
             needs(!self.pipeline.inputs.is_empty(), Capability::INPUTS),
             needs(!self.routes.is_empty(), Capability::ROUTES),
             needs(!self.secrets.is_empty(), Capability::SECRETS),
+            needs(has_sealed_words, Capability::SEALED_WORDS),
             needs(has_network_features, Capability::NETWORK_FEATURES),
             needs(self.sizing.source.is_some(), Capability::TARGET_SOURCES),
             needs(

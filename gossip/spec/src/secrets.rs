@@ -22,6 +22,11 @@ pub const CONTAINER_SECRETS_DIR: &str = "/run/secrets";
 pub const TLS_PREFIX: &str = "tls:";
 /// The start of the name of a secret with the credentials of a registry. Only container runtimes get it.
 pub const REGISTRY_PREFIX: &str = "registry:";
+/// The prefix of a secret variable that a container does not get. Its value replaces each word of the command, the entry
+/// point and the health check, and each value of a label, that equals the variable's name.
+pub const SEALED_WORD: &str = "SEALED_WORD_";
+/// The secret with the settings of backups. No job can refer to it, and `secret set` refuses the colon.
+pub const BACKUP_SETTINGS: &str = "backup:settings";
 
 /// The name of the secret with the credentials for an image.
 pub fn registry_secret(image: &str) -> String {

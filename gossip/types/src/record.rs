@@ -143,6 +143,12 @@ impl PartialOrd for StaticHash {
 }
 
 impl StaticHash {
+    /// A short number that stands for a name in a list that must fit into one frame.
+    pub fn key_of(name: &str) -> u32 {
+        let [a, b, c, d, ..] = Self::of(name.as_bytes()).0;
+        u32::from_le_bytes([a, b, c, d])
+    }
+
     /// The hash of an encoded static part.
     pub fn of(bytes: &[u8]) -> Self {
         let digest = Sha256::digest(bytes);

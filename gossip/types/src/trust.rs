@@ -239,7 +239,8 @@ pub enum Action {
         /// Its last known name.
         name: String,
     },
-    /// Sets the recovery key. An admin signs the first one; only the current recovery key can replace it.
+    /// Sets the recovery key. A key that replaces itself is revoked. One that an admin replaces voids its successor if it
+    /// is used again.
     RecoveryKey {
         /// The public key.
         key: KeyId,

@@ -55,6 +55,31 @@ pub struct Service {
     pub run: Register<bool>,
     pub failure: Option<Failure>,
     pub current: Option<Current>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreMark>,
+}
+
+/// Marks a stop as that of a restore. No poll undoes such a stop.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RestoreMark {
+    /// The stamp of the stop. Any later write of `run` ends the mark.
+    pub stamp: Stamp,
+    /// The ID of the backup.
+    pub backup: String,
+    pub state: RestoreState,
+}
+
+/// The reason why a restore keeps a service stopped.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum RestoreState {
+    /// The service's volumes may be from different times, so no command starts it.
+    InProgress,
+    /// It was stopped at the time of the backup.
+    Stopped,
+    /// It is a schedule, and the original cluster may still run it.
+    Paused,
+    /// A part of its data is missing.
+    Failed(String),
 }
 
 /// An update that was rolled back automatically.
@@ -152,9 +177,47 @@ pub struct Revision {
     /// The commit of a followed repository that it has applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
+    /// Absent from the commits that 0.4.0 has applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub poll: Option<PollRecord>,
 }
 
-/// A git branch that a project is kept equal to.
+impl Revision {
+    pub fn has_definition(&self, hash: StaticHash) -> bool {
+        self.services.iter().any(|(own, _)| *own == hash)
+    }
+}
+
+/// The findings of the poll that has applied a commit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PollRecord {
+    /// Identifies the project's files and secrets. A commit with the same inputs changes nothing.
+    pub inputs: String,
+    /// The [keys](StaticHash::key_of) of the jobs that commits have defined, and not yet removed.
+    pub defined: Vec<u32>,
+    /// The keys of the stored secrets that the files use.
+    pub secrets: Vec<u32>,
+    pub warnings: Vec<String>,
+    /// The reason why the commit was undone. It is not tried again until its inputs change.
+    pub failure: Option<String>,
+    /// Whether the revision is that of a backup. It stays until the head's inputs differ from `inputs`.
+    pub is_restored: bool,
+    /// Whether `inputs` are still those of the backup, because the cluster has not seen the head yet.
+    pub awaits_head: bool,
+}
+
+impl PollRecord {
+    /// Lets the record of a backup stand for a head with these inputs.
+    pub fn hold_against(&mut self, inputs: String) {
+        if self.inputs != inputs {
+            let text = "the project runs as in a backup, and differs from its repository; the next commit that changes it, or another `starling follow`, ends that";
+            self.warnings = vec![text.to_owned()];
+        }
+        (self.inputs, self.awaits_head) = (inputs, false);
+    }
+}
+
+/// A git branch or tag that a project is kept equal to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Repository {
     pub url: String,
@@ -169,6 +232,12 @@ pub struct Repository {
     pub user: String,
     /// Whether that user had the permissions of an admin node, and no credential.
     pub is_local: bool,
+    /// The node to which all jobs are pinned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on: Option<String>,
+    /// The keys and kinds whose differences the user accepts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignore: Vec<String>,
 }
 
 /// The last `follow` command for a project. A later `down` ends it. Since protocol 16.

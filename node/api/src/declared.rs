@@ -26,6 +26,25 @@ pub struct Declaration {
     /// The commit of the repository that the project follows. Only the daemon sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
+    /// The findings about that commit. Only the daemon sets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub poll: Option<CommitNotes>,
+}
+
+/// The findings about a commit that are stored with its revision.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct CommitNotes {
+    /// Identifies the project's files and the versions of its secrets.
+    pub inputs: String,
+    /// The jobs that commits have defined, and not yet removed.
+    pub defined: Vec<String>,
+    /// The names of the stored secrets that the files use.
+    pub secrets: Vec<String>,
+    /// The warnings about the files.
+    pub warnings: Vec<String>,
+    /// The reason why the commit was undone.
+    pub failure: Option<String>,
 }
 
 /// A file of a revision.
@@ -143,6 +162,9 @@ pub struct RevisionView {
     /// The commit of a followed repository that it has applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
+    /// The warnings about the files of that commit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Selects a revision of a project.

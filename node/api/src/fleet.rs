@@ -73,13 +73,13 @@ pub struct PullImages {
     pub jobs: Vec<JobRequest>,
 }
 
-/// A git branch that a project is kept equal to.
+/// A git branch or tag that a project is kept equal to.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct FollowRequest {
     /// An `https://`, `http://`, `git://` or `ssh://` URL, or `USER@HOST:PATH`.
     pub url: String,
-    /// Default: the repository's default branch.
+    /// A branch or a tag. Default: the repository's default branch.
     pub branch: Option<String>,
     /// The file or directory to apply. Default: the root of the repository.
     pub path: Option<String>,
@@ -87,6 +87,12 @@ pub struct FollowRequest {
     pub secret: Option<String>,
     /// Time between polls, at least a second. Default: `1m`.
     pub every: Option<Quantity>,
+    /// The node on which all jobs run. Default: any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on: Option<String>,
+    /// The keys and kinds whose differences are accepted, and the paths that are not read. Default: none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ignore: Vec<String>,
 }
 
 /// A project that follows a repository.
@@ -113,10 +119,50 @@ pub struct FollowView {
     pub updating: Vec<String>,
     /// The failure of the last poll, or of an update.
     pub error: Option<String>,
+    /// The warnings about the files of the last commit that was applied.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
-/// The last line of `apply-commit` if it has yet to remove jobs, and must run again.
-pub const DEFERRED: &str = "the removals wait for the updates";
+/// The standard input of the internal command `apply-commit`.
+#[derive(Serialize, Deserialize)]
+pub struct CommitOrder {
+    pub project: String,
+    pub commit: String,
+    pub settings: FollowRequest,
+    /// The version and the value of each secret that a user has stored for the project.
+    pub secrets: BTreeMap<String, (String, Vec<u8>)>,
+    pub last: LastCommit,
+}
+
+/// The record of the commit that a project runs. Its lists have the keys of names.
+#[derive(Default, Serialize, Deserialize)]
+pub struct LastCommit {
+    /// Its inputs, unless the project has drifted, or `follow` has run again.
+    pub inputs: Option<String>,
+    /// Whether the project runs as in a backup. Only a change of `inputs` then changes it.
+    pub is_restored: bool,
+    /// Whether the commit is only to be read, for [`CommitOutcome::Seen`].
+    pub awaits_head: bool,
+    /// The reason why it was undone.
+    pub failure: Option<String>,
+    /// The jobs that commits have defined.
+    pub defined: Vec<u32>,
+    /// The stored secrets that it uses, unless `follow` has run again.
+    pub secrets: Vec<u32>,
+}
+
+/// The last line of the output of `apply-commit`.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum CommitOutcome {
+    /// The commit does not touch the project.
+    Unchanged,
+    /// The commit has these inputs.
+    Seen(String),
+    Applied,
+    /// It has yet to remove jobs, and must run again. The text is the reason, if that is a failure.
+    Waiting(Option<String>),
+}
 
 /// A commit ID as users see it.
 pub fn short_commit(id: &str) -> &str {

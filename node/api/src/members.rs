@@ -241,7 +241,11 @@ pub enum TrustChange {
         node: String,
     },
     /// Creates the recovery key. Unix socket only.
-    CreateRecoveryKey {},
+    CreateRecoveryKey {
+        /// Whether an admin replaces a key that is lost. Default: false.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        replace_lost: bool,
+    },
     /// Creates the membership log of a cluster that has only a shared secret.
     Enable {
         /// IDs of the nodes that become admins, in addition to the responding node.

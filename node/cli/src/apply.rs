@@ -7,7 +7,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use starling_api::{Client, ClientError, DeployEvent, DeployEventKind, JobRequest, Quantity};
+use starling_api::{
+    Client, ClientError, DeployEvent, DeployEventKind, JobRequest, PlanAction, Quantity,
+};
 use starling_deploy::plan::Plan;
 use starling_deploy::source::{Draft, Source};
 use starling_deploy::{Asked, ClusterState, Deployer, Rollout};
@@ -15,7 +17,7 @@ use starling_deploy::{Asked, ClusterState, Deployer, Rollout};
 use crate::connect::Connect;
 use crate::error::CliError;
 use crate::run::{Submitting, submit};
-use crate::{bind_mounts, files, images, output, values, wait};
+use crate::{bind_mounts, files, images, outdated, output, values, wait};
 
 /// Create or update jobs from a file
 ///
@@ -85,22 +87,9 @@ pub(crate) struct FileArgs {
     /// Stop jobs of the project that are not in the file, and drop the Kubernetes objects of earlier commands
     #[arg(long)]
     pub(crate) prune: bool,
-    #[arg(skip)]
-    requires_values: bool,
 }
 
 impl FileArgs {
-    /// One file or directory of a commit. It defines a whole project, with the values of its variables.
-    pub(crate) fn of_commit(path: PathBuf, project: String) -> Self {
-        Self {
-            file: vec![path],
-            project: Some(project),
-            prune: true,
-            requires_values: true,
-            ..Self::default()
-        }
-    }
-
     /// Reads the file and prints its warnings. Without a cluster, it must be complete in itself.
     pub(crate) async fn read(&self, client: Option<&Client>) -> Result<Source, CliError> {
         let asked = Asked {
@@ -109,7 +98,6 @@ impl FileArgs {
             profiles: &self.profiles,
             env_files: &self.env_file,
             ignore: &self.ignore,
-            requires_values: self.requires_values,
             ..Asked::default()
         };
         let draft = Draft::read(&[&self.file[..], &self.paths].concat(), asked)?;
@@ -178,8 +166,9 @@ pub(crate) async fn apply(args: ApplyArgs) -> Result<ExitCode, CliError> {
     images::build(&client, &mut file.wanted.jobs).await?;
     bind_mounts::pin(&client, &mut file.wanted.jobs).await?;
     file.fit_and_store(deployer).await?;
+    let mut pulled = Vec::new();
     if args.pull {
-        crate::outdated::pull(&client, &mut file.wanted.jobs).await?;
+        pulled = outdated::pull(&client, &mut file.wanted.jobs).await?;
     }
     if let [one] = &file.wanted.jobs[..]
         && one.job.project.is_none()
@@ -204,7 +193,14 @@ pub(crate) async fn apply(args: ApplyArgs) -> Result<ExitCode, CliError> {
         detach: args.detach,
         takes_over: args.take_over,
     };
-    let applied = rollout.execute(&plan).await?;
+    let mut applied = rollout.execute(&plan).await?;
+    let jobs = file.wanted.jobs.iter().zip(&plan.steps).zip(&mut applied);
+    for ((one, _), done) in jobs.filter(|((_, step), done)| step.job.as_ref() == Some(&done.job)) {
+        if let Some(job) = outdated::restart_unrecorded(deployer, one, &pulled, args.detach).await?
+        {
+            (done.job, done.action) = (job, PlanAction::Changed);
+        }
+    }
     if let (true, [one]) = (flags.wait, &applied[..]) {
         return wait::until_finished(&client, &one.job, flags).await;
     }

@@ -9,12 +9,14 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
 use starling_api::{
-    BackupProgress, BackupResult, BackupStatus, BackupView, ClientError, InitBackup, RestoreBackup,
-    SelectBackup, SetBackup, Streamed,
+    BackupProgress, BackupResult, BackupStatus, BackupView, ClientError, InitBackup, RemoveSecret,
+    RestoreBackup, SelectBackup, SetBackup, Streamed,
 };
+use starling_spec::secrets::BACKUP_SETTINGS;
 
 use crate::connect::Common;
 use crate::error::CliError;
+use crate::key_file::KeyOutput;
 use crate::output::{self, Page, Style, Tone, plain};
 use crate::signals::INTERRUPTED;
 use crate::table::Rows;
@@ -57,15 +59,17 @@ struct Settings {
 
 #[derive(Subcommand, Debug)]
 enum BackupCommand {
-    /// Create a repository, back up to it on a schedule, and print its key
+    /// Create a repository, back up to it on a schedule, and write its key
     ///
-    /// Redirect the output to a file, and store that outside the cluster. Nothing can be restored without it.
+    /// Use --output, and store that file outside the cluster. Nothing can be restored without it.
     Init {
         /// Absolute directory on the node, sftp:USER@HOST:/PATH or s3:https://HOST/BUCKET
         repository: String,
         /// Change to another repository, or get a new key for the present one
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        key: KeyOutput,
         #[command(flatten)]
         settings: Settings,
     },
@@ -85,16 +89,19 @@ enum BackupCommand {
     },
     /// Cancel the present run, and make and delete no backups
     Pause(Common),
-    /// Continue after `pause` or `restore`
+    /// Continue after `pause` or `restore`, and start the schedules that a restore has paused
     Resume(Common),
+    /// End backups for good; the repository and its key stay valid for `restore`
+    Stop(Common),
 }
 
 /// Restore a backup: settings, secrets, images, volumes and jobs
 ///
-/// The node reads the backup once before it changes anything. The command can be repeated.
+/// The node reads the backup once before it changes anything. From then on the restore continues without this command,
+/// and `starling status` shows it. Repeat the command if a part has failed.
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// The file that `backup init` printed, or - for standard input
+    /// The file that `backup init` wrote, or - for standard input
     key: PathBuf,
     /// The repository's location, if it has moved
     #[arg(long, value_name = "LOCATION")]
@@ -268,32 +275,55 @@ async fn set(request: &SetBackup, common: Common) -> Result<ExitCode, CliError> 
     Ok(ExitCode::SUCCESS)
 }
 
-async fn init(repository: String, force: bool, settings: Settings) -> Result<ExitCode, CliError> {
+async fn init(
+    repository: String,
+    force: bool,
+    key: KeyOutput,
+    settings: Settings,
+) -> Result<ExitCode, CliError> {
+    let file = key.create()?;
     let request = InitBackup {
         repository,
         force,
         settings: settings.request(true)?,
     };
-    let created = settings
+    let mut created = settings
         .common
         .connect
         .client()?
         .init_backups(&request)
         .await?;
-    if let Ok(file) = rustix::io::dup(io::stdout()).map(File::from)
-        && file.metadata().is_ok_and(|it| it.is_file())
-    {
-        // The shell has created the file, usually readable for all users. Some file systems have no permissions.
-        let _ = file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600));
+    if file.write(&created.key) {
+        created.key.clear();
     }
-    match settings.common.json {
-        true => output::json(&created)?,
-        false => output::line(&created.key)?,
+    if settings.common.json {
+        output::json(&created)?;
+    } else if !created.key.is_empty() {
+        output::line(&created.key)?;
     }
     output::note(&page(&created.status));
     output::note(
         "Store the key outside the cluster: it is shown only once, and nothing can be restored without it. `starling backup now` makes the first backup with it.",
     );
+    Ok(ExitCode::SUCCESS)
+}
+
+/// `pause` cancels the present run.
+async fn stop(pause: &SetBackup, common: Common) -> Result<ExitCode, CliError> {
+    let client = common.connect.client()?;
+    let status = client.set_backups(pause).await?;
+    let settings = RemoveSecret {
+        name: BACKUP_SETTINGS.to_owned(),
+        ..RemoveSecret::default()
+    };
+    client.remove_secret(&settings).await?;
+    match common.json {
+        true => output::json(&status)?,
+        false => output::line(&plain(&format!(
+            "backups have ended; {} keeps those that it has",
+            status.repository
+        )))?,
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -358,13 +388,15 @@ pub(crate) async fn backup(args: BackupArgs) -> Result<ExitCode, CliError> {
         BackupCommand::Init {
             repository,
             force,
+            key,
             settings,
-        } => return init(repository, force, settings).await,
+        } => return init(repository, force, key, settings).await,
         BackupCommand::Set(settings) => {
             return set(&settings.request(false)?, settings.common).await;
         }
         BackupCommand::Pause(common) => return set(&paused(true), common).await,
         BackupCommand::Resume(common) => return set(&paused(false), common).await,
+        BackupCommand::Stop(common) => return stop(&paused(true), common).await,
         BackupCommand::Ls(common) => return list(common).await,
         BackupCommand::Now(common) => (
             follow(
@@ -423,7 +455,7 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<ExitCode, CliError> {
     let client = args.common.connect.client()?;
     let Some(mut result) = follow(
         client.restore_backup(&request),
-        "interrupted; repeat the command to continue, which also starts the services that it has stopped",
+        "interrupted; if the restore has begun to change the cluster, it continues, and `starling status` shows it",
     )
     .await?
     else {

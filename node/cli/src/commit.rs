@@ -1,240 +1,281 @@
 //! The internal command with which the daemon applies a commit of a followed repository.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod checks;
+mod messages;
+mod removals;
+
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::{Mutex, PoisonError};
 
 use clap::Args;
-use starling_api::fleet::{DEFERRED, Freshness, PullImages};
+use starling_api::fleet::{CommitOrder, CommitOutcome};
 use starling_api::{
-    Client, ClientError, DeclaredState, JobRequest, PlanAction, SOCKET_FILE, clipped, codes,
+    Client, CommitNotes, Declaration, DeployEvent, DeployEventKind, PlanAction, SOCKET_FILE,
 };
 use starling_deploy::plan::Plan;
-use starling_deploy::{DEPENDENCY_TIMEOUT, Rollout, shares_state};
-use starling_jobfile::desired_jobs::{DesiredJob, DesiredJobs};
-use starling_sorted::SortedMap;
+use starling_deploy::source::{Draft, Skipped, Source};
+use starling_deploy::{Asked, DEPENDENCY_TIMEOUT, DeployError, Deployer, Rollout};
+use starling_jobfile::checkout::Checkout;
+use starling_jobfile::stored::StoredSecrets;
+use starling_types::StaticHash;
 
-use crate::apply::{FileArgs, deployer};
 use crate::error::CliError;
 use crate::{files, output};
+use removals::{Readiness, Removals};
 
-/// A commit whose files are in the current directory. `STARLING_TICKET` gives the permissions of a user.
+/// A commit whose files are in the current directory. Standard input has its `CommitOrder`, and `STARLING_TICKET` gives the
+/// permissions of a user.
 #[derive(Args, Debug)]
 pub struct CommitArgs {
-    /// The commit has been declared, and only its removals may remain
-    #[arg(long)]
-    resume: bool,
     data_dir: PathBuf,
-    project: String,
-    commit: String,
-    path: PathBuf,
+}
+
+struct Commit {
+    client: Client,
+    order: CommitOrder,
+    checkout: &'static Checkout,
+    stored: StoredSecrets,
+    warnings: Mutex<Vec<String>>,
 }
 
 pub async fn apply_commit(args: CommitArgs) -> Result<ExitCode, CliError> {
-    let ticket = std::env::var("STARLING_TICKET")
-        .map_err(|_| CliError::Usage("apply-commit is an internal command".to_owned()))?;
-    let client = Client::unix(args.data_dir.join(SOCKET_FILE)).with_ticket(&ticket);
-    starling_jobfile::text_file::confine(Path::new("."))?;
-    if !args.path.exists() {
-        return Err(CliError::Usage(format!(
-            "it has no `{}`; restore that, or run `follow` with another --path",
-            args.path.display()
-        )));
-    }
-    // With the prefix, the name `-` is no special case.
-    let path = if args.path == Path::new("-") {
-        Path::new(".").join("-")
-    } else {
-        args.path
+    let internal = || CliError::Usage("apply-commit is an internal command".to_owned());
+    let ticket = std::env::var("STARLING_TICKET").map_err(|_| internal())?;
+    let order: CommitOrder =
+        serde_json::from_reader(std::io::stdin().lock()).map_err(|_| internal())?;
+    let values = order
+        .secrets
+        .iter()
+        .map(|(name, (_, value))| (name.clone(), value.clone()));
+    let commit = Commit {
+        client: Client::unix(args.data_dir.join(SOCKET_FILE)).with_ticket(&ticket),
+        checkout: Checkout::open(Path::new("."))?.confine(),
+        stored: StoredSecrets::new(values.collect()),
+        order,
+        warnings: Mutex::default(),
     };
-    let mut file = FileArgs::of_commit(path, args.project.clone())
-        .read(Some(&client))
-        .await?;
-    let refuse = |text: String| Err(CliError::Usage(text));
-    if file.wanted.jobs.is_empty() {
-        return refuse(format!(
-            "it defines no job; to stop all of them, run `starling down {}`",
-            args.project
-        ));
-    }
-    for one in &mut file.wanted.jobs {
-        let name = one.name().to_owned();
-        if name.is_empty() || one.job.project.as_ref() != Some(&args.project) {
-            return refuse(format!(
-                "each job needs a name and must belong to the project {}, unlike `{name}`",
-                args.project
-            ));
-        }
-        if one.builds().next().is_some() {
-            return refuse(format!(
-                "`{name}` has `build`, and a followed project builds nothing; push the image to a registry, and set `image`"
-            ));
-        }
-        if let Some((line, directory)) = &one.local {
-            return refuse(format!(
-                "{line}: `{directory}` is a path of the checkout, which no node keeps; mount at most 1 MiB of files with `ro`, or use `configs` or a named volume"
-            ));
-        }
-    }
-    check_absent_env_files(&client, &args.project, &file.wanted).await?;
-    let deployer = deployer(&client);
-    file.commit = Some(args.commit);
-    files::send_all(&client, file.prepare_files().await?).await?;
-    file.fit_and_store(deployer).await?;
-    let (jobs, mut plan) = (&file.wanted.jobs, Plan::make(deployer, &file, true).await?);
-    // A version that is rolled back may need the jobs that the commit removes.
-    let may_defer = may_defer(&client, jobs, &plan).await?;
-    if args.resume {
-        if !may_defer {
-            return Ok(ExitCode::SUCCESS);
-        }
-        let services = client.declared(&args.project).await?.services;
-        let mut wanted = services
-            .iter()
-            .filter(|it| jobs.iter().any(|one| one.name() == it.name));
-        if wanted.any(|it| it.state != DeclaredState::Applied) {
-            return Ok(output::line(DEFERRED).map(|()| ExitCode::SUCCESS)?);
-        }
-    }
-    fetch_images(&client, jobs, &plan).await?;
-    let defers = may_defer
-        && !args.resume
-        && plan
-            .steps
-            .iter()
-            .any(|it| it.action == PlanAction::Changed || it.update.is_some());
-    if defers {
-        plan = Plan::make(deployer, &file, false).await?;
-    }
-    Rollout {
-        deployer,
-        file: &file,
-        within: DEPENDENCY_TIMEOUT,
-        detach: true,
-        takes_over: false,
-    }
-    .execute(&plan)
-    .await?;
-    if defers {
-        output::line(DEFERRED)?;
-    }
+    let outcome = commit.apply().await;
+    let outcome = outcome.map_err(|error| CliError::Other(commit.shown(&error.text())))?;
+    output::line(&serde_json::to_string(&outcome).map_err(std::io::Error::other)?)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// The variables of each Compose service that a job consists of.
-fn variables(job: &JobRequest) -> SortedMap<&str, &BTreeMap<String, String>> {
-    let steps = job.steps().map(|step| (step.name.as_str(), &step.env));
-    steps
-        .chain([(job.name.as_deref().unwrap_or_default(), &job.env)])
-        .collect()
-}
-
-/// Fails if a service would lose values that may have come from an optional env file, which the commit lacks. A user's
-/// `apply` may have read the file, or an earlier commit may have had it.
-async fn check_absent_env_files(
-    client: &Client,
-    project: &str,
-    wanted: &DesiredJobs,
-) -> Result<(), CliError> {
-    if wanted.absent_env_files.is_empty() {
-        return Ok(());
+impl Commit {
+    /// A message as the users of the cluster may see it.
+    fn shown(&self, message: &str) -> String {
+        let root = format!("{}/", self.checkout.root().display());
+        let message = self.stored.hide(message).replace(&root, "");
+        messages::for_follow(&message, &self.order.project)
     }
-    let revisions = match client.history(project).await {
-        Err(ClientError::Refused(error)) if error.code == codes::NOT_FOUND => Vec::new(),
-        history => history?.items,
-    };
-    // After a commit, a variable that is still set has got its new value from the repository.
-    let may_change = revisions.last().is_some_and(|last| last.commit.is_some());
-    let mut jobs = Vec::new();
-    for summary in client.jobs().await?.items {
-        if summary.project == project && !summary.state.is_over() {
-            jobs.push(client.job_without_tasks(&summary.id).await?.spec);
+
+    fn warn(&self, text: &str) {
+        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        warnings.push(self.shown(text));
+    }
+
+    async fn read(&self, deployer: Deployer<'_>) -> Result<(Source, Vec<Skipped>), CliError> {
+        let settings = &self.order.settings;
+        let path = Path::new(settings.path.as_deref().unwrap_or("."));
+        if !path.exists() {
+            return Err(CliError::Usage(format!(
+                "it has no `{}`; restore that, or run `follow` with another --path",
+                path.display()
+            )));
+        }
+        // With the prefix, the name `-` is no special case.
+        let path = if path == "-" { Path::new("./-") } else { path };
+        let asked = Asked {
+            project: Some(&self.order.project),
+            on: settings.on.as_deref(),
+            ignore: &settings.ignore,
+            stored: Some(&self.stored),
+            ..Asked::default()
+        };
+        let (draft, skipped) = Draft::of_commit(self.checkout, path, asked)?;
+        let state = deployer.cluster_state(&draft.needs(asked, true)).await?;
+        let mut file = draft.parse(Asked {
+            cluster: Some(&state),
+            ..asked
+        })?;
+        checks::check_secrets(&self.order, &self.stored)?;
+        checks::check_jobs(&self.order.project, &mut file.wanted)?;
+        file.commit = Some(self.order.commit.clone());
+        file.warn(deployer.progress);
+        Ok((file, skipped))
+    }
+
+    /// Identifies everything that the project's jobs depend on: the files that were read, and the versions of its secrets.
+    fn inputs(&self, file: &Source) -> Result<String, CliError> {
+        let mut lines = Vec::new();
+        for path in self.checkout.used_files() {
+            let is_program = path.metadata()?.permissions().mode() & 0o100 != 0;
+            let hash = StaticHash::of(&std::fs::read(&path)?);
+            lines.push(format!("{path:?} {is_program} {:?}", hash.0));
+        }
+        // The files that a pattern matches are known only by their content.
+        let items = file
+            .wanted
+            .jobs
+            .iter()
+            .map(|one| (&one.job.each_file, &one.job.each_line));
+        lines.extend(items.map(|items| format!("{items:?}")));
+        let references = file.wanted.jobs.iter().flat_map(|one| {
+            let steps = one.job.steps().flat_map(|step| &step.secrets);
+            one.job.secrets.iter().chain(steps)
+        });
+        let referenced = references.filter_map(|text| text.split(',').next());
+        let (used, _) = self.stored.requested();
+        for name in used.iter().map(String::as_str).chain(referenced) {
+            let version = self.order.secrets.get(name).map(|(version, _)| version);
+            lines.push(format!("{name} {version:?}"));
+        }
+        Ok(data_encoding::HEXLOWER.encode(&StaticHash::of(lines.join("\n").as_bytes()).0))
+    }
+
+    fn notes(&self, inputs: String, file: &Source) -> CommitNotes {
+        let warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let jobs = file.wanted.jobs.iter().chain(&file.wanted.off);
+        CommitNotes {
+            inputs,
+            defined: jobs.map(|one| one.name().to_owned()).collect(),
+            secrets: self.stored.requested().0,
+            warnings: warnings.clone(),
+            failure: None,
         }
     }
-    let running = SortedMap::from_iter(jobs.iter().flat_map(variables));
-    let committed = SortedMap::from_iter(wanted.jobs.iter().flat_map(|one| variables(&one.job)));
-    for (service, new) in &committed {
-        let Some(path) = wanted.absent_env_files.get(*service) else {
-            continue;
+
+    async fn apply(&self) -> Result<CommitOutcome, CliError> {
+        let (client, project) = (&self.client, &self.order.project);
+        let progress = |event: DeployEvent| {
+            if event.kind == DeployEventKind::Warning {
+                self.warn(&event.text);
+            }
         };
-        // A service that does not run yet may be a renamed one.
-        let is_earlier_version = |name: &str| match running.contains_key(service) {
-            true => name == *service,
-            false => !committed.contains_key(name),
+        let deployer = Deployer {
+            client,
+            progress: &progress,
         };
-        for (name, old) in running.iter().filter(|(name, _)| is_earlier_version(name)) {
-            let lost = old.iter().filter(|(variable, value)| {
-                new.get(*variable)
-                    .is_none_or(|new| new != *value && !may_change)
-            });
-            let lost = Vec::from_iter(lost.map(|(variable, _)| variable.as_str()));
-            if !lost.is_empty() {
-                return Err(CliError::Usage(format!(
-                    "it lacks the env file {path}, and would change {} of the running service `{name}`; commit the file, or remove it from `env_file`",
-                    clipped(&lost.join(", "))
-                )));
+        let (mut file, mut skipped) = self.read(deployer).await?;
+        let contents = file.prepare_files().await?;
+        file.admit_secret_files()?;
+        skipped.retain(|part| !part.was_used(self.checkout));
+        let inputs = self.inputs(&file)?;
+        if self.order.last.awaits_head {
+            return Ok(CommitOutcome::Seen(inputs));
+        }
+        let is_declared = self.order.last.inputs.as_ref() == Some(&inputs);
+        if is_declared {
+            if let Some(failure) = &self.order.last.failure {
+                return Err(CliError::Other(failure.clone()));
+            }
+            let names = self.notes(String::new(), &file).defined;
+            let keys = Vec::from_iter(names.iter().map(|name| StaticHash::key_of(name)));
+            if self.order.last.is_restored
+                || self.order.last.defined.iter().all(|key| keys.contains(key))
+            {
+                return Ok(CommitOutcome::Unchanged);
             }
         }
-    }
-    Ok(())
-}
-
-/// Pulls the images with new names. Fails if one is neither in its registry nor on a node.
-async fn fetch_images(client: &Client, jobs: &[DesiredJob], plan: &Plan) -> Result<(), CliError> {
-    let mut request = PullImages::default();
-    for (one, step) in jobs.iter().zip(&plan.steps) {
-        if one.job.image.is_some()
-            && (step.action == PlanAction::New || step.fields.iter().any(|it| it == "image"))
-        {
-            request.jobs.push(one.job.clone());
+        for part in &skipped {
+            if let Some(reason) = part.reason {
+                self.warn(&format!(
+                    "{} is skipped because {reason}",
+                    part.path.display()
+                ));
+            }
         }
-    }
-    if request.jobs.is_empty() {
-        return Ok(());
-    }
-    let checks = client.pull_images(&request).await?.items;
-    match checks
-        .iter()
-        .find(|it| it.state == Freshness::Unknown && !it.is_on_node)
-    {
-        Some(it) => Err(CliError::Other(output::plain(&format!(
-            "the image of {} is unavailable: {}",
-            it.name,
-            it.errors.join("; ")
-        )))),
-        None => Ok(()),
-    }
-}
-
-fn host_ports(job: &JobRequest) -> BTreeSet<String> {
-    let mapped = job.ports.iter().filter_map(|it| it.rsplit(':').nth(1));
-    let own = job
-        .expose
-        .iter()
-        .filter(|_| job.image.is_none())
-        .map(u16::to_string);
-    mapped
-        .map(str::to_owned)
-        .chain(own)
-        .filter(|it| it != "0")
-        .collect()
-}
-
-/// Whether the plan removes jobs, and all of them can run beside the jobs of the file.
-async fn may_defer(client: &Client, jobs: &[DesiredJob], plan: &Plan) -> Result<bool, CliError> {
-    let taken = BTreeSet::from_iter(jobs.iter().flat_map(|one| host_ports(&one.job)));
-    let removed = plan
-        .steps
-        .iter()
-        .filter(|it| it.action == PlanAction::Removed);
-    let removed = Vec::from_iter(removed.filter_map(|it| it.job.as_ref()));
-    for job in &removed {
-        let old = client.job_without_tasks(job).await?.spec;
-        if !taken.is_disjoint(&host_ports(&old))
-            || shares_state(&old, jobs.iter().map(|one| &one.job))
-        {
-            return Ok(false);
+        checks::check_absent_env_files(client, project, &file.wanted).await?;
+        files::send_all(client, contents).await?;
+        file.fit_and_store(deployer).await?;
+        let removals = Removals::find(client, &self.order, &file.wanted).await?;
+        let notes = self.notes(inputs, &file);
+        if is_declared {
+            return self.finish(deployer, &file, removals, notes).await;
         }
+        removals.check_skipped(project, &skipped)?;
+        self.roll_out(deployer, file, removals, notes).await
     }
-    Ok(!removed.is_empty())
+
+    async fn roll_out(
+        &self,
+        deployer: Deployer<'_>,
+        mut file: Source,
+        mut deferred: Removals,
+        mut notes: CommitNotes,
+    ) -> Result<CommitOutcome, CliError> {
+        let replaced = deferred.take_conflicting(&file.wanted.jobs);
+        replaced.add_to(&mut file.wanted);
+        notes.defined.extend(deferred.names());
+        file.poll = Some(notes.clone());
+        let plan = Plan::make(deployer, &file, false).await?;
+        checks::fetch_images(&self.client, &file.wanted.jobs, &plan).await?;
+        let rollout = Rollout {
+            deployer,
+            file: &file,
+            within: DEPENDENCY_TIMEOUT,
+            detach: true,
+            takes_over: false,
+        };
+        let applied = rollout.execute(&plan).await?;
+        if !replaced.is_empty() {
+            let jobs = file.wanted.jobs.iter().zip(&applied);
+            let new =
+                jobs.filter(|(one, done)| one.job.is_service() && done.action == PlanAction::New);
+            let (ids, names): (Vec<_>, Vec<_>) =
+                new.map(|(_, done)| (&*done.job, done.name.clone())).unzip();
+            if let Err(DeployError::Other(report)) = deployer.watch(&ids).await {
+                let cause = report.lines().next().unwrap_or_default();
+                let failure = self.shown(&format!(
+                    "{} runs again, because its replacement has failed: {cause}",
+                    replaced.names().join(", ")
+                ));
+                notes.failure = Some(failure.clone());
+                replaced
+                    .undo(&self.client, &self.order, names, notes)
+                    .await?;
+                return Err(CliError::Other(failure));
+            }
+        }
+        if deferred.is_empty() {
+            return Ok(CommitOutcome::Applied);
+        }
+        notes
+            .defined
+            .retain(|name| !deferred.names().contains(name));
+        self.finish(deployer, &file, deferred, notes).await
+    }
+
+    /// Stops the jobs that a declared commit removes, if its other jobs are ready.
+    async fn finish(
+        &self,
+        deployer: Deployer<'_>,
+        file: &Source,
+        removals: Removals,
+        notes: CommitNotes,
+    ) -> Result<CommitOutcome, CliError> {
+        let project = &self.order.project;
+        if !removals.is_empty() {
+            match removals::readiness(deployer, project, &file.wanted.jobs).await? {
+                Readiness::Ready => {}
+                Readiness::NotYet => return Ok(CommitOutcome::Waiting(None)),
+                Readiness::Failing(problem) => {
+                    let text = format!(
+                        "{} keeps running although the commit removes it, because {problem}",
+                        removals.names().join(", ")
+                    );
+                    return Ok(CommitOutcome::Waiting(Some(self.shown(&text))));
+                }
+            }
+        }
+        let last = Declaration {
+            source: Some(file.stored_files(project)),
+            commit: Some(self.order.commit.clone()),
+            poll: Some(notes),
+            ..Declaration::default()
+        };
+        removals.stop(&self.client, &self.order, last).await?;
+        Ok(CommitOutcome::Applied)
+    }
 }

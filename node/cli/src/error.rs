@@ -74,7 +74,7 @@ impl CliError {
         ExitCode::from(code)
     }
 
-    fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         match self {
             Self::Client(ClientError::Refused(error)) => describe(error),
             other => other.to_string(),

@@ -18,10 +18,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum wait for the first poll.
 const FIRST_POLL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Keep a project equal to a git branch, or list the projects that follow one
+/// Keep a project equal to a git branch or tag, or list the projects that follow one
 ///
-/// An admin node polls the repository, and applies each new commit like `apply --prune`, with your permissions. It also undoes
-/// changes by other commands. A commit that cannot be read changes nothing. Volumes are never removed.
+/// An admin node polls the repository, and applies each commit that changes the project, with your permissions. It also undoes
+/// changes by other commands. The project's secrets fill the variables, env files and Secrets that the commit lacks. A commit
+/// that cannot be read changes nothing. Volumes are never removed.
 #[derive(Args, Debug)]
 pub struct FollowArgs {
     /// Repository: an https://, http://, ssh:// or git:// URL, or USER@HOST:PATH
@@ -33,8 +34,8 @@ pub struct FollowArgs {
     /// File or directory in the repository [default: its root]
     #[arg(long, value_name = "DIR", requires = "url")]
     path: Option<String>,
-    /// Branch [default: the repository's default branch]
-    #[arg(long, value_name = "NAME", requires = "url")]
+    /// Branch or tag [default: the repository's default branch]
+    #[arg(long, visible_alias = "tag", value_name = "NAME", requires = "url")]
     branch: Option<String>,
     /// Secret of the project with USER:PASSWORD, a token or an SSH private key
     #[arg(long, value_name = "NAME", requires = "url")]
@@ -42,6 +43,12 @@ pub struct FollowArgs {
     /// Time between polls [default: 1m]
     #[arg(long, value_name = "TIME", requires = "url", value_parser = values::timeout)]
     every: Option<Quantity>,
+    /// Run all jobs on this node
+    #[arg(long, value_name = "NODE", requires = "url")]
+    on: Option<String>,
+    /// Accept how Starling differs for this key or Kubernetes kind, or leave out this path of the repository; may be repeated
+    #[arg(long, value_name = "KEY", requires = "url")]
+    ignore: Vec<String>,
     /// Do not wait for the first poll
     #[arg(long, requires = "url")]
     detach: bool,
@@ -64,6 +71,8 @@ pub(crate) async fn follow(args: FollowArgs) -> Result<ExitCode, CliError> {
                 branch: args.branch,
                 path: args.path,
                 every: args.every,
+                on: args.on,
+                ignore: args.ignore,
                 secret: args
                     .secret
                     .map(|it| it.trim_start_matches(&format!("{project}/")).to_owned()),
@@ -96,6 +105,9 @@ pub(crate) async fn follow(args: FollowArgs) -> Result<ExitCode, CliError> {
                 "{name} follows {url}; applied commit {}",
                 short_commit(commit)
             ))?;
+            for warning in &view.warnings {
+                output::note(&output::plain(&format!("warning: {warning}")));
+            }
         }
         _ => output::line(&format!(
             "{name} follows {url}; `starling follow` shows its state"
@@ -177,12 +189,11 @@ async fn list(client: &Client, project: &str, json: bool) -> Result<ExitCode, Cl
         ),
         (false, false) => output::line(&rows.render(Style::of_stdout()))?,
     }
-    for (project, error) in follows
-        .items
-        .iter()
-        .filter_map(|it| Some((&it.project, it.error.as_ref()?)))
-    {
-        output::line(&output::plain(&format!("{project}: {error}")))?;
+    for view in &follows.items {
+        let warnings = view.warnings.iter().map(|text| format!("warning: {text}"));
+        for text in view.error.iter().cloned().chain(warnings) {
+            output::line(&output::plain(&format!("{}: {text}", view.project)))?;
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

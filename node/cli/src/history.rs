@@ -44,9 +44,22 @@ pub struct SourceArgs {
 
 pub(crate) async fn history(args: HistoryArgs) -> Result<ExitCode, CliError> {
     let history = args.connect.client()?.history(&args.project).await?;
-    match args.json {
-        true => output::json(&history)?,
-        false => output::line(&table(&history.items, Style::of_stdout()))?,
+    if args.json {
+        output::json(&history)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    output::line(&table(&history.items, Style::of_stdout()))?;
+    let mut earlier: &[String] = &[];
+    for RevisionView {
+        revision, warnings, ..
+    } in &history.items
+    {
+        for warning in warnings.iter().filter(|warning| !earlier.contains(warning)) {
+            output::line(&output::plain(&format!(
+                "warning since revision {revision}: {warning}"
+            )))?;
+        }
+        earlier = warnings;
     }
     Ok(ExitCode::SUCCESS)
 }

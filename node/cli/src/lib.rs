@@ -34,6 +34,7 @@ mod history;
 mod images;
 mod inspect;
 mod interference;
+mod key_file;
 mod leave;
 mod logs;
 mod members;

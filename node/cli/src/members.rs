@@ -9,6 +9,7 @@ use starling_api::{MemberRole, MemberView, TrustChange, TrustChanged, TrustMode,
 
 use crate::connect::Connect;
 use crate::error::CliError;
+use crate::key_file::KeyOutput;
 use crate::output::{self, Page, Style, Tone};
 use crate::table::Rows;
 use crate::volume::confirm;
@@ -108,9 +109,14 @@ pub struct ExpelArgs {
 
 /// Create the recovery key, which can expel any node and promote a worker
 ///
-/// The key is printed once, and no node stores it. Keep it away from the cluster. Replacing it needs the current key.
+/// The key is written once, and no node stores it. Keep it away from the cluster. To revoke it, pass it with --recovery-key.
 #[derive(Args, Debug)]
 pub struct RecoveryKeyArgs {
+    /// Replace a lost key, on an admin node; if the lost key is ever used, the new one becomes void
+    #[arg(long, conflicts_with = "recovery_key")]
+    replace_lost: bool,
+    #[command(flatten)]
+    key: KeyOutput,
     #[command(flatten)]
     options: Recoverable,
 }
@@ -250,9 +256,19 @@ pub(crate) async fn expel(args: ExpelArgs) -> Result<ExitCode, CliError> {
 }
 
 pub(crate) async fn recovery_key(args: RecoveryKeyArgs) -> Result<ExitCode, CliError> {
-    let changed = args.options.send(TrustChange::CreateRecoveryKey {}).await?;
-    let (target, key) = (args.options.target, changed.recovery_key.as_deref());
-    target.print(&changed, key.unwrap_or_default())?;
+    let file = args.key.create()?;
+    let change = TrustChange::CreateRecoveryKey {
+        replace_lost: args.replace_lost,
+    };
+    let mut changed = args.options.send(change).await?;
+    let target = args.options.target;
+    changed.recovery_key.take_if(|key| file.write(key));
+    if target.json || changed.recovery_key.is_some() {
+        target.print(
+            &changed,
+            changed.recovery_key.as_deref().unwrap_or_default(),
+        )?;
+    }
     if !target.json {
         output::note("This key is shown only once. Store it away from the cluster's machines.");
     }

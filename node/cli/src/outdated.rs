@@ -3,8 +3,9 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use starling_api::Client;
 use starling_api::fleet::{Freshness, ImageCheck, ImageQuery, PullImages};
+use starling_api::{Client, PullPolicy};
+use starling_deploy::Deployer;
 use starling_jobfile::desired_jobs::DesiredJob;
 use starling_sorted::Order as _;
 
@@ -94,7 +95,10 @@ pub(crate) async fn outdated(args: OutdatedArgs) -> Result<ExitCode, CliError> {
 }
 
 /// Pulls the images that the file does not build. Fails if one cannot be pulled for any architecture.
-pub(crate) async fn pull(client: &Client, jobs: &mut [DesiredJob]) -> Result<(), CliError> {
+pub(crate) async fn pull(
+    client: &Client,
+    jobs: &mut [DesiredJob],
+) -> Result<Vec<ImageCheck>, CliError> {
     let mut request = PullImages::default();
     for one in jobs.iter_mut().filter(|it| it.job.image.is_some()) {
         if one.builds().next().is_none() {
@@ -115,5 +119,35 @@ pub(crate) async fn pull(client: &Client, jobs: &mut [DesiredJob]) -> Result<(),
         return Err(CliError::Other(output::plain(&text)));
     }
     checks.iter().for_each(warn);
-    Ok(())
+    Ok(checks)
+}
+
+/// Restarts a service that pulls its outdated image whenever a task starts, and returns its new job. Such a service
+/// records no image, so its definition is unchanged.
+pub(crate) async fn restart_unrecorded(
+    deployer: Deployer<'_>,
+    one: &DesiredJob,
+    checks: &[ImageCheck],
+    detach: bool,
+) -> Result<Option<String>, CliError> {
+    let steps = one.job.steps().map(|step| (&step.image, step.pull));
+    let images = steps.chain([(&one.job.image, one.job.pull)]);
+    let unrecorded = images.filter(|(_, pull)| *pull == Some(PullPolicy::Always));
+    let unrecorded = Vec::from_iter(unrecorded.filter_map(|(image, _)| image.as_ref()));
+    let outdated = checks.iter().find(|check| {
+        check.state == Freshness::Outdated
+            && unrecorded.contains(&&check.image)
+            && one.key() == (check.project.clone(), check.name.clone())
+    });
+    let Some(name) = outdated.filter(|_| one.job.is_service()).map(job_name) else {
+        return Ok(None);
+    };
+    output::note(&output::plain(&format!(
+        "restarting {name} with its newer image"
+    )));
+    let job = deployer.client.restart_job(&name).await?.job;
+    if !detach {
+        deployer.follow(&job).await?;
+    }
+    Ok(Some(job))
 }

@@ -3,7 +3,9 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use starling_api::{Client, JobState, JobSummary, TargetState, UpdateState, clipped};
+use starling_api::{
+    Client, DeclaredState, JobState, JobSummary, TargetState, UpdateState, clipped,
+};
 use starling_sorted::{Order as _, SortedMap};
 
 use crate::connect::Connect;
@@ -94,6 +96,13 @@ async fn stopped_jobs(client: &Client, project: &str) -> Result<Vec<(String, Str
         let spec = client.job_without_tasks(&job.id).await?.spec;
         if spec.is_service() || spec.schedule.is_some() {
             stopped.push((job.id.clone(), format!("{project}/{name}")));
+        }
+    }
+    // A restore declares stopped services without creating their jobs.
+    for service in client.declared(project).await?.services {
+        if service.state == DeclaredState::Stopped && service.job.is_none() {
+            let name = format!("{project}/{}", service.name);
+            stopped.push((name.clone(), name));
         }
     }
     if stopped.is_empty() {

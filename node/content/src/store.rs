@@ -504,6 +504,27 @@ impl Store {
         rustix::fs::syncfs(&directory).map_err(|error| failed(error.into()))
     }
 
+    /// Flushes one content to disk. Unlike [`Self::sync`], it does not wait for other programs' writes.
+    pub fn flush(&self, name: Digest) -> Result<(), ContentError> {
+        let shared = &*self.shared;
+        let list = self.list(name);
+        let chunks = list.iter().flat_map(|list| &list.chunks);
+        let mut paths = SortedSet::new();
+        for file in chunks
+            .map(|chunk| shared.chunk_path(chunk.hash))
+            .chain([shared.list_path(name)])
+        {
+            let ancestors = file
+                .ancestors()
+                .take_while(|it| it.starts_with(&shared.dir));
+            paths.extend(ancestors.map(Path::to_owned));
+        }
+        paths.iter().try_for_each(|path| {
+            let flushed = File::open(path).and_then(|file| file.sync_all());
+            flushed.map_err(|error| ContentError::io("sync", path, error))
+        })
+    }
+
     fn touch(&self, index: &mut Index, name: Digest) {
         let now = SystemTime::now();
         index.used(name, now);

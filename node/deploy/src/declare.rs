@@ -22,8 +22,6 @@ use crate::{DeployError, Deployer};
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(12);
 /// Time after which a wait for the owners is announced.
 const NOTICE_DELAY: Duration = Duration::from_secs(3);
-/// Maximum total size of the files that are stored with a revision, in bytes.
-const MAX_SOURCE: usize = 4 << 20;
 
 /// The last known state of the projects that accept declarations.
 pub(crate) type Projects = SortedMap<String, DeclaredProject>;
@@ -126,7 +124,10 @@ impl Rollout<'_> {
     ) -> Declaration {
         let all = &self.file.wanted.jobs;
         let is_own = |job: &JobRequest| job.project.as_ref() == Some(project);
-        let mut declaration = Declaration::default();
+        let mut declaration = Declaration {
+            commit: self.file.commit.clone(),
+            ..Declaration::default()
+        };
         for &at in own {
             let (one, step, mut job) = (&all[at], &plan.steps[at], request(&all[at]));
             // An update must wait for this run of a step, and not for an earlier one.
@@ -152,9 +153,7 @@ impl Rollout<'_> {
             }
         }
         if is_last {
-            let files = self.file.files_of(project);
-            let is_small = files.iter().map(|it| it.text.len()).sum::<usize>() <= MAX_SOURCE;
-            declaration.source = Some(if is_small { files.to_vec() } else { Vec::new() });
+            declaration.source = Some(self.file.stored_files(project));
             declaration.stop = self
                 .file
                 .wanted
@@ -164,7 +163,7 @@ impl Rollout<'_> {
                 .map(|it| it.name().to_owned())
                 .collect();
             declaration.prune = plan.prunes;
-            declaration.commit.clone_from(&self.file.commit);
+            declaration.poll.clone_from(&self.file.poll);
             declaration.merges = self.file.bases.get(project).copied();
         }
         declaration

@@ -101,7 +101,7 @@ async fn packed(
         }
         (_, _, Some(path)) => {
             let path = directory(beside, &path)?.join(path);
-            starling_jobfile::text_file::check_path(&path).map_err(|error| {
+            starling_jobfile::checkout::admit(&path).map_err(|error| {
                 DeployError::Usage(format!("files: {}: {error}", path.display()))
             })?;
             let name = || path.file_name().and_then(|name| name.to_str());

@@ -50,7 +50,7 @@ pub async fn prepare(
     let part = format!("{key} `{}`", clipped(&path));
     let beside = beside.map(Path::to_owned);
     let beside = beside.ok_or_else(|| DeployError::Usage(needs_client(&part, "use `array`")))?;
-    text_file::check_path(&beside.join(&path))
+    starling_jobfile::checkout::admit(&beside.join(&path))
         .map_err(|error| DeployError::Usage(format!("{part}: {error}")))?;
     let packed = starling_spawn::spawn_blocking(move || pack(&beside, &path)).await;
     let packed = packed.map_err(|error| DeployError::Other(error.to_string()))?;

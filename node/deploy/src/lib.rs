@@ -60,7 +60,7 @@ pub enum DeployError {
     NoProject(String),
     /// The file needs values that it does not contain, and no user supplies them.
     #[error(
-        "{0}; a followed project has only the files of its commit: commit the values, give a variable a default as in `${{NAME:-VALUE}}`, or use `starling secret set` and a secret with `external: true`"
+        "{0}; a followed project has only the files of its commit and its secrets: store each with `starling secret set PROJECT/NAME`, or commit it"
     )]
     MissingValues(JobFileError),
     /// The deployment did not succeed.

@@ -461,7 +461,12 @@ impl Rollout<'_> {
     fn rejected(&self, at: usize, error: ClientError) -> DeployError {
         let job = named(at, &self.file.wanted.jobs[at]);
         self.deployer.note(&format!("{job} was rejected"));
-        self.file.located(at, error).into()
+        let mut error = self.file.located(at, error);
+        // Nobody reads the notes of a commit.
+        if let (ClientError::Refused(refusal), Some(_)) = (&mut error, &self.file.commit) {
+            refusal.message = format!("{job}: {}", refusal.message);
+        }
+        error.into()
     }
 }
 

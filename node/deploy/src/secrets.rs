@@ -132,7 +132,7 @@ fn read_value(entry: FileEntry) -> Result<Vec<u8>, String> {
     let Some(path) = entry.path else {
         return inline_bytes(entry.text, entry.base64);
     };
-    starling_jobfile::text_file::check_path(Path::new(&path)).map_err(|error| error.to_string())?;
+    starling_jobfile::checkout::admit(Path::new(&path)).map_err(|error| error.to_string())?;
     if !Path::new(&path).is_file() {
         return Err("it is not a regular file".to_owned());
     }
@@ -248,7 +248,11 @@ impl Settlement<'_> {
         let hidden = hidden_in(&original);
         let reason = match values(one, &original) {
             Err(reason) => reason,
-            Ok(_) if hidden.is_none() && existing.is_some_and(|job| keeps_tasks(&clear, &job)) => {
+            Ok(_)
+                if hidden.is_none()
+                    && !one.has_stored_values
+                    && existing.is_some_and(|job| keeps_tasks(&clear, &job)) =>
+            {
                 "it already runs that way; its next update, or `down` and `apply`, seals them"
                     .to_owned()
             }
@@ -281,6 +285,11 @@ impl Settlement<'_> {
             return Err(lacks_value(one, &hidden));
         }
         let name = one.name();
+        if one.has_stored_values {
+            return Err(DeployError::Usage(format!(
+                "the secrets of `{name}` cannot stay encrypted, because {reason}"
+            )));
+        }
         self.deployer.warn(&format!(
             "the secrets of `{name}` are stored unencrypted with the job, because {reason}"
         ));

@@ -1,7 +1,9 @@
 //! Parses files in any of the supported formats.
 
+mod commit;
 mod draft;
 mod files;
+mod kustomize;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -11,8 +13,8 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use starling_api::text::plain;
 use starling_api::{
-    ClientError, DeployEvent, DeployEventKind, NodeState, NodeView, PartitionPolicy, Permission,
-    SourceFile,
+    ClientError, CommitNotes, DeployEvent, DeployEventKind, FileEntry, FileRequest, NodeState,
+    NodeView, PartitionPolicy, Permission, SourceFile,
 };
 use starling_content::Packed;
 use starling_jobfile::compose::{self, Asked};
@@ -23,10 +25,14 @@ use starling_request::{fill_in_time_zone, lacks_partition_policy, supports_waiti
 use starling_sorted::SortedSet;
 
 use crate::{DeployError, Deployer, run_once};
+pub use commit::Skipped;
 pub use draft::{Draft, Needs};
 
 /// Maximum length of the project and the node that the caller specifies, in bytes. Each job gets a copy.
 const MAX_OPTION: usize = 1024;
+
+/// Maximum total size of the files that are stored with a revision, in bytes.
+const MAX_SOURCE: usize = 4 << 20;
 
 /// The text of a file.
 #[derive(Clone, Debug)]
@@ -64,6 +70,8 @@ pub struct Source {
     pub(crate) bases: BTreeMap<String, u64>,
     /// The commit of a followed repository that the files are from.
     pub commit: Option<String>,
+    /// The findings about that commit.
+    pub poll: Option<CommitNotes>,
     /// The job files, each with the positions of its jobs in `wanted`.
     job_files: Vec<(Input, Range<usize>)>,
 }
@@ -102,6 +110,7 @@ impl Source {
             has_manifests: kube::has_manifest(yaml.iter().map(|it| &*it.text)),
             merges: asked.cluster.is_some_and(|it| it.manifests.is_some()),
             commit: None,
+            poll: None,
             bases: asked
                 .cluster
                 .map(|it| it.revised_ms.clone())
@@ -196,13 +205,36 @@ impl Source {
     }
 
     /// The files that a project stores with its revision.
-    pub(crate) fn files_of(&self, project: &str) -> &[SourceFile] {
-        match self.wanted.merged.sources.get(project) {
+    pub fn stored_files(&self, project: &str) -> Vec<SourceFile> {
+        let files = match self.wanted.merged.sources.get(project) {
             Some(files) => files,
             // A deployer of one project must not read the jobs of another.
             None if self.projects.len() == 1 => &self.files,
-            None => &[],
+            None => return Vec::new(),
+        };
+        let is_small = files.iter().map(|file| file.text.len()).sum::<usize>() <= MAX_SOURCE;
+        if is_small { files.clone() } else { Vec::new() }
+    }
+
+    /// Records the use of the files of secrets, which [`Self::prepare_files`] has withheld, in the checkout.
+    pub fn admit_secret_files(&self) -> Result<(), DeployError> {
+        for mut job in self
+            .wanted
+            .jobs
+            .iter()
+            .filter_map(|one| one.with_values.clone())
+        {
+            for file in job.all_files_mut() {
+                if let FileRequest::Long(FileEntry {
+                    path: Some(path), ..
+                }) = file
+                {
+                    let admitted = starling_jobfile::checkout::admit(Path::new(path));
+                    admitted.map_err(|error| DeployError::Usage(format!("{path}: {error}")))?;
+                }
+            }
         }
+        Ok(())
     }
 
     /// Adds the jobs of TOML files, or reports the errors of all files.

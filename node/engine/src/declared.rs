@@ -1,10 +1,12 @@
 //! Declared state: the services and schedules that users have asked for. This module has the table and the pure plan.
 //! `owner::reconciler` carries the plan out.
 
-mod automatic;
 mod check;
+mod follow;
 mod goal;
 pub(crate) mod plan;
+mod pulls;
+mod restores;
 mod rows;
 #[cfg(test)]
 mod tests;
@@ -14,16 +16,17 @@ use std::sync::Arc;
 
 use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_wire::declared::{Entry, Name, Orders, Project, Revision, Service, Stamp};
-use starling_wire::{JobId, JobSpec, StaticHash, Time};
+use starling_wire::{JobId, JobSpec, StaticHash, Time, codec};
 
 use crate::effect::Save;
 use crate::saved;
-use crate::table::{Row, Table};
+use crate::table::{Row, Table, short_hash};
 pub use check::{Check, Subject};
 pub use goal::{Goal, Progress};
+pub use restores::Restoration;
 pub(crate) use rows::{BUCKETS, Key, definition_row, rank};
 pub(crate) use writes::Writer;
-pub use writes::{Apply, Change, Edit, Provenance};
+pub use writes::{Apply, Change, Edit, Origin, Provenance};
 
 /// Number of revisions that are kept for each project.
 const MAX_REVISIONS: usize = 10;
@@ -65,7 +68,8 @@ impl Declarations {
     /// Whether a project was taken down after its last revision.
     pub fn is_taken_down(&self, name: &str) -> bool {
         let down = self.project(name).map(|it| it.down.stamp);
-        down.is_some_and(|down| self.revisions(name).all(|it| it.1.stamp < down))
+        let mut revisions = self.revisions(name).map(|(_, revision)| revision);
+        down.is_some_and(|down| revisions.all(|it| it.stamp < down || self.is_late_poll(it)))
     }
 
     pub(crate) fn project(&self, name: &str) -> Option<&Project> {
@@ -128,6 +132,25 @@ impl Declarations {
     /// The checksum of all rows.
     pub fn sum(&self) -> u64 {
         self.sums.iter().fold(0, |all, sum| all ^ sum)
+    }
+
+    /// For each project, a checksum of the commands that have reached this node. The work of owners does not change it.
+    pub fn command_sums(&self) -> SortedMap<String, u64> {
+        let mut sums = SortedMap::<String, u64>::new();
+        for entry in self.entries() {
+            let (project, commands) = match entry {
+                Entry::Project(it) => (&it.name, codec::encode(&it.down)),
+                Entry::Follow(it) => (&it.project, codec::encode(&it.stamp)),
+                Entry::Revision(it) => (&it.project, codec::encode(&it.stamp)),
+                Entry::Service(it) => (
+                    &it.name.0,
+                    codec::encode(&(&it.name.1, it.definition, it.count, it.run)),
+                ),
+                Entry::Definition(..) | Entry::Orders(_) => continue,
+            };
+            *sums.entry(project.clone()).or_default() ^= short_hash(&commands);
+        }
+        sums
     }
 
     pub(crate) fn is_empty(&self) -> bool {

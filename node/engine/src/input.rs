@@ -345,6 +345,9 @@ pub enum Command {
     },
     /// Declare the data that this node has under this name to be the volume. The node becomes its home.
     AdoptVolume(String),
+    /// Like [`Self::AdoptVolume`], after an import has replaced the data. The copies of its group are discarded, because
+    /// their promotion would undo the import.
+    AdoptImport(String),
     /// Move all tasks off this node, announce its departure and shut down.
     Leave,
     /// Set the weight and the quota of a project on all nodes.

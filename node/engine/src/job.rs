@@ -557,9 +557,15 @@ impl Job {
                 .iter()
                 .all(|it| it.resolved.ids.is_empty())
         };
+        let has_new_image = |job: &Self| {
+            let mut containers = job.spec.container.iter();
+            containers.any(|it| !it.resolved.previous.is_empty())
+        };
         let container = |job: &Self| {
             let mut container = job.spec.container.clone()?;
-            if lacks_ids(self) || lacks_ids(other) {
+            if (lacks_ids(self) && !has_new_image(other))
+                || (lacks_ids(other) && !has_new_image(self))
+            {
                 container.resolved = ResolvedImage::default();
             }
             Some(container)

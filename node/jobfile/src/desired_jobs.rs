@@ -25,6 +25,8 @@ pub struct DesiredJobs {
     pub apart: Vec<String>,
     /// For a Compose service, the first file in its `env_file` that is optional and does not exist.
     pub absent_env_files: BTreeMap<String, String>,
+    /// Whether variables of a commit have their defaults, although a `.env` outside the repository may set them.
+    pub lacks_variables: bool,
     /// The memory that reading the files has taken, in bytes.
     pub size: usize,
     pub merged: Merged,
@@ -71,6 +73,8 @@ pub struct DesiredJob {
     pub sidecar_builds: SortedMap<String, Build>,
     /// The variables and files of `job` that the file marks as secret.
     pub secrets: Vec<InlineSecret>,
+    /// Whether one of those values is from a stored secret, so that it must never be part of the job.
+    pub has_stored_values: bool,
     /// The job as it was read, while those values are withheld from `job`.
     pub with_values: Option<Box<JobRequest>>,
 }
@@ -120,6 +124,7 @@ impl DesiredJob {
             build: None,
             sidecar_builds: SortedMap::new(),
             secrets: Vec::new(),
+            has_stored_values: false,
             with_values: None,
         }
     }

@@ -3,15 +3,15 @@
 use starling_api::clipped;
 
 /// Maximum number of missing values that an error names.
-const MAX_NAMED: usize = 4;
+const MAX_NAMED: usize = 12;
 
 /// An input that the files refer to, and that does not exist.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Missing {
     /// A variable with neither a value nor a default.
     Variable(String),
-    /// A required file of variables.
-    EnvFile(String),
+    /// A file of variables or a secret's file that is missing or encrypted, and the secret that would stand for it.
+    File { path: String, secret: String },
 }
 
 /// A missing input, and its first use.
@@ -25,7 +25,11 @@ pub struct MissingValue {
 fn list(values: &[MissingValue]) -> String {
     let describe = |MissingValue { place, missing }: &MissingValue| match missing {
         Missing::Variable(name) => format!("{place}: the variable {} is not set", clipped(name)),
-        Missing::EnvFile(path) => format!("{place}: the env file {} does not exist", clipped(path)),
+        Missing::File { path, secret } => format!(
+            "{place}: the file {} is missing or encrypted, and its secret {} is not stored",
+            clipped(path),
+            clipped(secret)
+        ),
     };
     let mut parts = Vec::from_iter(values.iter().take(MAX_NAMED).map(describe));
     if values.len() > MAX_NAMED {
@@ -43,7 +47,7 @@ pub enum JobFileError {
     /// A key or a value is invalid. `place` is the file name, with the line if known.
     #[error("{place}: {problem}")]
     Invalid { place: String, problem: String },
-    /// The files need values that they do not contain. See [`crate::compose::Asked::requires_values`].
+    /// The files need values that they do not contain. See [`crate::compose::Asked::stored`].
     #[error("{}", list(.0))]
     MissingValues(Vec<MissingValue>),
     /// Several errors, shown one per line.

@@ -3,6 +3,7 @@
 //! An internal package of the daemon, without a stable API.
 
 mod budget;
+pub mod checkout;
 pub mod cluster_state;
 pub mod compose;
 pub mod desired_jobs;
@@ -14,6 +15,7 @@ pub mod nearest;
 mod options;
 pub mod redact;
 mod reservation;
+pub mod stored;
 pub mod text_file;
 mod validation;
 

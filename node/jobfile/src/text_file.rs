@@ -1,49 +1,15 @@
 //! Reads hand-written text files: job files, Compose files, manifests and environment files.
 
 use std::io::{Error, Read};
-use std::path::{Component, Path, PathBuf};
-use std::sync::OnceLock;
+use std::path::Path;
 
 /// Maximum file size in bytes.
 const MAX_FILE: u64 = 4 << 20;
 
 /// Reads a text file of at most 4 MiB.
 pub fn read(file: &Path) -> std::io::Result<String> {
-    check_path(file)?;
+    crate::checkout::admit(file)?;
     std::fs::File::open(file).and_then(read_from)
-}
-
-/// The directory outside of which this process reads no file for a job, if any.
-static ROOT: OnceLock<PathBuf> = OnceLock::new();
-
-/// Restricts the rest of this process to the files of a checkout, which has no symbolic links.
-pub fn confine(root: &Path) -> std::io::Result<()> {
-    ROOT.set(root.canonicalize()?)
-        .map_err(|_| Error::other("the process is confined already"))
-}
-
-/// Fails if the process is confined, and a path or pattern leads out of its directory.
-pub fn check_path(path: &Path) -> std::io::Result<()> {
-    match ROOT.get() {
-        Some(root) if !is_inside(&std::env::current_dir()?.join(path), root) => {
-            Err(Error::other("the path is outside of the repository"))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Whether an absolute path begins with `root`, and never leaves it.
-fn is_inside(path: &Path, root: &Path) -> bool {
-    let depth = |rest: &Path| {
-        rest.components()
-            .try_fold(0_usize, |depth, part| match part {
-                Component::ParentDir => depth.checked_sub(1),
-                // The pattern also matches no directory at all.
-                Component::Normal(name) if name != "**" => Some(depth + 1),
-                _ => Some(depth),
-            })
-    };
-    path.strip_prefix(root).ok().and_then(depth).is_some()
 }
 
 /// Like [`read`], but from an open reader.

@@ -19,7 +19,7 @@ use super::faults::{Fault, faketime};
 use super::judge::{self, Period, Violations};
 use super::lab::{Lab, log, run};
 use super::user::{COPY_INTERVAL, User};
-use super::{Args, observers};
+use super::{Args, backups, observers};
 use crate::bench::error::BenchError;
 use crate::bench::find_exe;
 
@@ -33,6 +33,7 @@ struct Report {
     faults: Vec<String>,
     commands: u32,
     writes: usize,
+    backups: usize,
     violations: Violations,
     excused: Violations,
 }
@@ -44,6 +45,7 @@ impl Report {
             nodes,
             commands,
             writes,
+            backups,
             ..
         } = self;
         let result = if self.violations.is_empty() {
@@ -52,7 +54,7 @@ impl Report {
             "FAILED"
         };
         println!(
-            "seed {seed} {result}: {nodes} nodes, {commands} commands, {writes} writes, faults: {}",
+            "seed {seed} {result}: {nodes} nodes, {commands} commands, {writes} writes, {backups} backups, faults: {}",
             self.faults.join(" ")
         );
         for (kind, detail) in &self.violations {
@@ -87,6 +89,14 @@ pub(super) async fn play_all(
     let (exe, mut has_failed) = (find_exe(args.exe.clone())?, false);
     if kinds(args).contains(&Fault::Clock) {
         faketime()?;
+    }
+    if run(Command::new("sh").args(["-c", "command -v git && command -v restic"]))
+        .await
+        .is_err()
+    {
+        return Err(BenchError::Wrong(
+            "histories need git and restic; install them".into(),
+        ));
     }
     if !args.no_containers
         && run(Command::new("sh").args(["-c", "command -v dockerd && command -v busybox"]))
@@ -130,7 +140,6 @@ pub(super) async fn play_all(
         if let Some(dir) = &args.logs {
             history
                 .save_logs(&dir.join(seed.to_string()))
-                .await
                 .map_err(BenchError::io("cannot save the logs"))?;
         }
     }
@@ -160,6 +169,16 @@ impl History {
         found.extend(judge::data(&self.lab, &writes, &self.wiped_rows).await);
         found.extend(judge::past(&self.lab, &model, &self.periods));
         self.report.excused = judge::excuse(&user.access, &mut found, &self.periods).await;
+        if let Some(dir) = &args.logs {
+            let dir = dir.join(self.report.seed.to_string());
+            self.save_state(&dir)
+                .await
+                .map_err(BenchError::io("cannot save the state"))?;
+        }
+        if found.is_empty() {
+            found = backups::judge(&mut self.lab, &model.backups, &writes).await?;
+        }
+        self.report.backups = model.backups.len();
         (
             self.report.commands,
             self.report.writes,
@@ -209,10 +228,24 @@ impl History {
         for at in 0..access.count() {
             access.cli(0, &format!("undrain n{at}")).await;
         }
-        let mut matches = 0;
+        backups::tidy_up(access).await;
+        let (mut matches, mut is_backed_up) = (0, false);
         loop {
             sleep(Duration::from_secs(4)).await;
-            let found = judge::present(access, &model).await;
+            let mut found = judge::present(access, &model).await;
+            // The last backup must have the final versions. It also ends the alarm of a failed one.
+            if found
+                .keys()
+                .any(|kind| !["diverged", "false-alarm"].contains(&&**kind))
+            {
+                is_backed_up = false;
+            } else if !is_backed_up {
+                is_backed_up = user.back_up(0).await;
+                found.insert(
+                    "no-backup".into(),
+                    "no backup was complete and confirmed".into(),
+                );
+            }
             matches = if found.keys().all(|it| it == "diverged") {
                 matches + 1
             } else {
@@ -224,7 +257,7 @@ impl History {
         }
     }
 
-    async fn save_logs(&self, dir: &Path) -> std::io::Result<()> {
+    fn save_logs(&self, dir: &Path) -> std::io::Result<()> {
         fs::create_dir_all(dir)?;
         let logs = self
             .lab
@@ -237,12 +270,19 @@ impl History {
         {
             fs::copy(&file, dir.join(file.file_name().unwrap_or_default()))?;
         }
+        Ok(())
+    }
+
+    async fn save_state(&self, dir: &Path) -> std::io::Result<()> {
+        fs::create_dir_all(dir)?;
         let mut state = String::new();
         for line in [
             "status",
             "nodes",
             "volume ls",
             "ps --all",
+            "follow",
+            "backup ls",
             "events --since 1h",
         ] {
             state += &format!(

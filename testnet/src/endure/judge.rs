@@ -55,7 +55,8 @@ pub(super) async fn present(access: &Access, model: &Model) -> Violations {
     }
     for (job, states) in &model.jobs {
         let mut responses = Vec::new();
-        for at in (0..access.count()).filter(|_| ["db", "web", "nap", "box"].contains(job)) {
+        for at in (0..access.count()).filter(|_| ["db", "web", "nap", "box", "site"].contains(job))
+        {
             responses.push(
                 access
                     .get(at, job, "/", 5)
@@ -150,12 +151,12 @@ fn long_losses<'a>(writes: &'a [Write], rows: &SortedSet<usize>) -> Vec<Vec<&'a 
         .collect()
 }
 
-fn numbers(text: &str) -> SortedSet<usize> {
+pub(super) fn numbers(text: &str) -> SortedSet<usize> {
     text.split_whitespace().flat_map(str::parse).collect()
 }
 
 /// The rows in the volumes of a machine whose names have this prefix.
-fn stored_rows(machine: &Machine, prefix: &str) -> SortedSet<usize> {
+pub(super) fn stored_rows(machine: &Machine, prefix: &str) -> SortedSet<usize> {
     let volumes = fs::read_dir(machine.dir().join("volumes"))
         .into_iter()
         .flatten()

@@ -78,7 +78,10 @@ pub(super) async fn run(command: &mut Command) -> Result<(), BenchError> {
     })
 }
 
-async fn until(event: &str, mut holds: impl AsyncFnMut() -> bool) -> Result<(), BenchError> {
+pub(super) async fn until(
+    event: &str,
+    mut holds: impl AsyncFnMut() -> bool,
+) -> Result<(), BenchError> {
     let deadline = Instant::now() + MACHINE_TIMEOUT;
     while !holds().await {
         if Instant::now() > deadline {
@@ -235,6 +238,9 @@ mkdir image && cp "$(command -v busybox)" image && tar -cC image . | docker impo
             machine.power_on().map_err(BenchError::io(
                 "cannot create a machine with nsenter and unshare",
             ))?;
+            machine
+                .start_git_server()
+                .map_err(BenchError::io("cannot start a git server"))?;
             if self.has_containers {
                 machine
                     .start_runtime()
@@ -312,6 +318,16 @@ mkdir image && cp "$(command -v busybox)" image && tar -cC image . | docker impo
             .wear_out()
             .map_err(BenchError::io("cannot stop a disk"))?;
         Ok(machine.disk.recover().await?)
+    }
+
+    /// Destroys all nodes, and founds a new cluster on the first machine.
+    pub(super) async fn start_anew(&mut self) -> Result<(), BenchError> {
+        for at in 0..self.machines.len() {
+            self.cut_power(at).await?;
+        }
+        fs::remove_dir_all(self.machines[0].dir())
+            .map_err(BenchError::io("cannot erase a node"))?;
+        self.boot(0, &[]).await
     }
 
     /// Removes a node without power. On a busy machine its links count as far, so its death takes longer to detect.

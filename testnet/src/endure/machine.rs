@@ -23,6 +23,7 @@ pub(super) struct Machine {
     init: Option<Child>,
     daemon: Option<Child>,
     runtime: Option<Child>,
+    git_server: Option<Child>,
     /// The path of libfaketime, once the machine has had a wrong clock.
     pub(super) faketime: Option<PathBuf>,
     pub(super) disk: Disk,
@@ -49,6 +50,7 @@ impl Machine {
             init: None,
             daemon: None,
             runtime: None,
+            git_server: None,
             faketime: None,
             disk,
         }
@@ -148,6 +150,22 @@ impl Machine {
         Ok(())
     }
 
+    /// Serves the repositories in the root on the machine's own loopback, so that each side of a partition reaches them.
+    pub(super) fn start_git_server(&mut self) -> io::Result<()> {
+        let mut command = self.command();
+        command
+            .args([
+                "git",
+                "daemon",
+                "--listen=127.0.0.1",
+                "--reuseaddr",
+                "--export-all",
+            ])
+            .arg(format!("--base-path={}", self.root.display()));
+        self.git_server = Some(command.stderr(self.log("git")?).spawn()?);
+        Ok(())
+    }
+
     pub(super) fn start_daemon(&mut self, exe: &Path, flags: &[&str]) -> io::Result<()> {
         let mut command = self.command();
         if let Some(library) = &self.faketime {
@@ -199,9 +217,14 @@ impl Machine {
     /// Kills all processes of the machine.
     pub(super) fn power_off(&mut self) {
         self.signal(Signal::CONT);
-        for mut child in [self.init.take(), self.daemon.take(), self.runtime.take()]
-            .into_iter()
-            .flatten()
+        for mut child in [
+            self.init.take(),
+            self.daemon.take(),
+            self.runtime.take(),
+            self.git_server.take(),
+        ]
+        .into_iter()
+        .flatten()
         {
             // Waiting closes the child's input first.
             let _ = child.wait();

@@ -9,10 +9,12 @@ use rand::RngExt as _;
 use rand_chacha::ChaCha12Rng;
 use serde_json::json;
 use starling_sorted::{SortedMap, SortedSet};
+use tokio::process::Command;
 use tokio::time::sleep;
 
 use super::app::true_time;
-use super::lab::{Access, IMAGE};
+use super::backups::{self, Backup};
+use super::lab::{Access, IMAGE, log, run};
 use crate::bench::error::BenchError;
 
 /// Interval between the copies of the database's volume, in seconds.
@@ -20,6 +22,8 @@ pub(super) const COPY_INTERVAL: u64 = 3;
 pub(super) const BATCH_TASKS: usize = 5;
 /// A database, replicas, a sleeper, one task per node, an at-most-once service, a schedule and containers.
 const JOBS: [&str; 7] = ["db", "web", "nap", "agent", "solo", "tick", "box"];
+/// Lets the project `site` follow the repository of that name.
+const FOLLOW: &str = "follow git://127.0.0.1/site -p site --every 2s --detach";
 const CONTAINER_SCRIPT: &str = "echo $2 >/index.html; /busybox httpd -p 8080 -h /; trap exit TERM; /busybox sleep 1000000 & wait";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +40,8 @@ pub(super) struct Model {
     pub(super) batches: Vec<u32>,
     /// The periods in which the schedule was certainly active, in seconds since 1970.
     pub(super) scheduled: Vec<(i64, i64)>,
+    /// The backups that were reported as complete.
+    pub(super) backups: Vec<Backup>,
     pub(super) commands: u32,
 }
 
@@ -88,7 +94,7 @@ fn keys(job: &str, count: usize) -> String {
         "db" => format!(
             "{http}secrets = ['pw']\nvolumes = ['data:copies=2,every={COPY_INTERVAL}s,lost_after=8s']"
         ),
-        "web" => format!("{http}count = {count}"),
+        "web" | "site" => format!("{http}count = {count}"),
         "nap" => format!("{http}sleep_after = '10s'"),
         "agent" => format!("{service}on = 'each-node'"),
         "solo" => format!("{service}partition = 'stop'"),
@@ -116,6 +122,8 @@ impl User {
                 .apply(rng.random_range(0..self.access.admins()), job, 0, 3)
                 .await?;
         }
+        self.push(0).await?;
+        is_complete &= self.follow(0).await && backups::init(&self.access).await;
         is_complete
             .then_some(())
             .ok_or_else(|| BenchError::Wrong("the first deployment failed".into()))
@@ -199,6 +207,41 @@ impl User {
             .await)
     }
 
+    /// Commits a version of the followed service.
+    async fn push(&self, version: u32) -> Result<bool, BenchError> {
+        let script = r#"git init -q site && cd site && cp "../$0" starling.toml && git add . &&
+git -c user.name=endure -c user.email=endure@localhost commit -qm "$0""#;
+        let file = self.job_file("site", "site", version, 2)?;
+        run(Command::new("sh")
+            .args(["-c", script, &file])
+            .current_dir(&self.access.root))
+        .await?;
+        log(&format!("pushed {file}"));
+        let pushed = |state| State {
+            version,
+            count: 2,
+            ..state
+        };
+        self.model.borrow_mut().record(&["site"], true, pushed);
+        Ok(true)
+    }
+
+    async fn follow(&self, at: usize) -> bool {
+        self.change(at, FOLLOW, &["site"], |state| State {
+            runs: true,
+            ..state
+        })
+        .await
+    }
+
+    /// Returns whether the backup is complete.
+    pub(super) async fn back_up(&self, at: usize) -> bool {
+        let backup = backups::make(&self.access, at).await;
+        let is_complete = backup.is_some();
+        self.model.borrow_mut().backups.extend(backup);
+        is_complete
+    }
+
     /// Gives one random command on a node.
     pub(super) async fn operate(&self, at: usize, rng: &mut ChaCha12Rng) -> Result<(), BenchError> {
         self.model.borrow_mut().commands += 1;
@@ -208,7 +251,7 @@ impl User {
             rng.random_range(1..=4),
             rng.random_range(0..access.count()),
         );
-        match rng.random_range(0..24) {
+        match rng.random_range(0..36) {
             0..7 => self.apply(at, job, version, count).await?,
             7..9 => self.apply(at, "db", version, 1).await?,
             9..12 => {
@@ -244,6 +287,19 @@ impl User {
                 sleep(Duration::from_secs(2 * count as u64)).await;
                 access.order(at, &format!("undrain n{node}")).await
             }
+            24..27 => self.push(version).await?,
+            // The next poll undoes it.
+            27 => access.order(at, "scale site/site 3").await,
+            28 => {
+                self.change(at, "down site", &["site"], |state| State {
+                    runs: false,
+                    ..state
+                })
+                .await
+            }
+            29 | 30 => self.follow(at).await,
+            31..35 => self.back_up(at).await,
+            35 => backups::restore_aside(access, at, version).await,
             _ => {
                 let file = self.job_file(&format!("b{version}"), "batch", version, BATCH_TASKS)?;
                 let is_acknowledged = access.order(at, &format!("apply -p lab -f {file}")).await;

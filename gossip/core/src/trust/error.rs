@@ -48,9 +48,6 @@ pub enum TrustError {
     /// The change would leave the cluster without an admin.
     #[error("node {} is the only admin; make another node an admin first", .0.short())]
     LastAdmin(NodeId),
-    /// An admin tried to replace the recovery key.
-    #[error("the cluster has a recovery key; only that key can replace it")]
-    HasRecoveryKey,
     /// The change would leave the cluster with only admins that do not respond.
     #[error(
         "no other admin is reachable, so the cluster could not be changed afterwards; start or promote another admin first"

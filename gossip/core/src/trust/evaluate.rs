@@ -70,7 +70,7 @@ pub(super) fn decide(
 
 /// The demotion to ignore if the last admins have demoted themselves at the same time, and nothing could replace them.
 fn last_resignation(graph: &Graph, verdict: &Verdict, roster: &Roster) -> Option<usize> {
-    if roster.recovery_key.is_some() || roster.members.keys().any(|it| roster.is_admin(it)) {
+    if roster.recovery_key().is_some() || roster.members.keys().any(|it| roster.is_admin(it)) {
         return None;
     }
     let resignations = (0..graph.len()).filter(|at| {
@@ -260,7 +260,12 @@ impl Builder<'_> {
                 roster.upgrade_halt.get_or_insert_with(|| reason.clone());
             }
             // A replacement follows the key that it replaces.
-            Action::RecoveryKey { key } => roster.recovery_key = Some(*key),
+            Action::RecoveryKey { key } => {
+                roster
+                    .recovery_keys
+                    .retain(|old| !entry.is_recovery || old.0 != entry.signer.0);
+                roster.recovery_keys.push(*key);
+            }
             _ => {}
         }
     }

@@ -287,14 +287,14 @@ impl Log {
         backed
     }
 
-    /// The listed admins and the recovery key.
+    /// The listed admins and the recovery keys.
     fn signers(&self) -> SortedSet<Principal> {
         let members = self.roster.members().iter();
         let admins = members.filter(|(_, member)| member.role == NodeRole::Admin);
-        let key = self.roster.recovery_key();
-        let key = key.map(|key| Principal::Recovery(NodeId(key.0)));
+        let keys = self.roster.recovery_keys();
+        let keys = keys.iter().map(|key| Principal::Recovery(NodeId(key.0)));
         let admins = admins.map(|(node, _)| Principal::Node(*node));
-        admins.chain(key).collect()
+        admins.chain(keys).collect()
     }
 
     /// The ancestors of an entry, if they are all stored and one of them empowers its signer.
@@ -465,9 +465,6 @@ impl Log {
                 role: NodeRole::Worker,
                 ..
             } if is_last_admin(node) => TrustError::LastAdmin(*node),
-            Action::RecoveryKey { .. } if !is_recovery && roster.recovery_key().is_some() => {
-                TrustError::HasRecoveryKey
-            }
             Action::RecoveryKey { key }
                 if !self
                     .graph

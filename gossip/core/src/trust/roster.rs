@@ -271,7 +271,7 @@ pub struct Roster {
     pub(super) isolated: SortedMap<String, u32>,
     pub(super) upgrade: Option<(EntryHash, Upgrade)>,
     pub(super) upgrade_halt: Option<String>,
-    pub(super) recovery_key: Option<KeyId>,
+    pub(super) recovery_keys: Vec<KeyId>,
     pub(super) conflicts: Vec<Conflict>,
 }
 
@@ -443,8 +443,13 @@ impl Roster {
     }
 
     /// The public recovery key.
-    pub const fn recovery_key(&self) -> Option<KeyId> {
-        self.recovery_key
+    pub fn recovery_key(&self) -> Option<KeyId> {
+        self.recovery_keys.last().copied()
+    }
+
+    /// The keys that admins have replaced as lost, and then the current one. The use of a key voids all later ones.
+    pub fn recovery_keys(&self) -> &[KeyId] {
+        &self.recovery_keys
     }
 
     /// The disagreements that an operator must settle.

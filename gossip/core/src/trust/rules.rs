@@ -59,14 +59,17 @@ pub(super) struct Rules<'a> {
     /// The revocations of each offer, and the expulsions of nodes that joined with it.
     revocations: SortedMap<KeyId, Vec<usize>>,
     /// The recovery keys that admins have set.
-    first_keys: Vec<usize>,
+    admin_keys: Vec<usize>,
+    /// The entries that recovery keys have signed.
+    recoveries: Vec<usize>,
 }
 
 /// The entries that one pass assumes to count against others.
 pub(super) struct Assumed {
     removals: SortedMap<Principal, Vec<usize>>,
     revocations: SortedMap<KeyId, Vec<usize>>,
-    first_keys: Vec<usize>,
+    admin_keys: Vec<usize>,
+    recoveries: Vec<usize>,
     /// For each use, the number of other subjects that used the offer before.
     earlier_uses: SortedMap<usize, usize>,
 }
@@ -90,10 +93,12 @@ impl<'a> Rules<'a> {
             offers: SortedMap::new(),
             uses: SortedMap::new(),
             revocations: SortedMap::new(),
-            first_keys: Vec::new(),
+            admin_keys: Vec::new(),
+            recoveries: Vec::new(),
         };
         let mut admissions: SortedMap<NodeId, Vec<(usize, KeyId)>> = SortedMap::new();
         for (at, entry) in graph.entries().enumerate() {
+            rules.recoveries.extend(entry.is_recovery.then_some(at));
             if let Some(principal) = Principal::removed_by(entry) {
                 rules.removals.entry(principal).or_default().push(at);
             }
@@ -116,7 +121,7 @@ impl<'a> Rules<'a> {
                         }
                     }
                 }
-                Action::RecoveryKey { .. } if !entry.is_recovery => rules.first_keys.push(at),
+                Action::RecoveryKey { .. } if !entry.is_recovery => rules.admin_keys.push(at),
                 _ => {}
             }
         }
@@ -213,7 +218,8 @@ impl<'a> Rules<'a> {
         Assumed {
             removals: removals.map(|(key, all)| (*key, valid(all))).collect(),
             revocations: revocations.map(|(key, all)| (*key, valid(all))).collect(),
-            first_keys: valid(&self.first_keys),
+            admin_keys: valid(&self.admin_keys),
+            recoveries: valid(&self.recoveries),
             earlier_uses,
         }
     }
@@ -223,7 +229,6 @@ impl<'a> Rules<'a> {
         let assumed = self.assume(against);
         let mut status = Vec::with_capacity(self.graph.len());
         for (at, entry) in self.graph.entries().enumerate() {
-            let is_later_key = |other: &usize| *other == at || self.graph.precedes(at, *other);
             status.push(match &entry.action {
                 Action::Genesis { .. } => Status::Valid,
                 _ if !enabled[at] || !self.is_authorised(at, &status, &assumed) => Status::Void,
@@ -232,7 +237,7 @@ impl<'a> Rules<'a> {
                     credential: key, ..
                 } => self.use_status(at, key, &status, &assumed),
                 Action::RecoveryKey { .. }
-                    if !entry.is_recovery && !assumed.first_keys.iter().all(is_later_key) =>
+                    if !entry.is_recovery && !self.admin_key_stands(at, &assumed) =>
                 {
                     Status::Void
                 }
@@ -240,6 +245,25 @@ impl<'a> Rules<'a> {
             });
         }
         status
+    }
+
+    /// Whether a recovery key that an admin has set has no rival. An earlier key that signs anything afterwards was not
+    /// lost, and the admin may be a thief.
+    fn admin_key_stands(&self, at: usize, assumed: &Assumed) -> bool {
+        let graph = self.graph;
+        let is_ordered = |other: &usize| {
+            *other == at || graph.precedes(at, *other) || graph.precedes(*other, at)
+        };
+        let is_by_earlier_key = |entry: usize| {
+            let grants = graph.grants(Principal::signer_of(graph.entry(entry)));
+            grants.iter().any(|grant| graph.precedes(*grant, at))
+        };
+        let mut later_uses = assumed
+            .recoveries
+            .iter()
+            .filter(|entry| !graph.precedes(**entry, at));
+        assumed.admin_keys.iter().all(is_ordered)
+            && !later_uses.any(|entry| is_by_earlier_key(*entry))
     }
 
     /// Whether a valid ancestor empowers the signer, and every removal of the signer either knew the entry or is

@@ -313,12 +313,32 @@ fn a_mutual_demotion_is_settled_by_an_expulsion_and_not_by_promotions() {
 }
 
 #[test]
+fn an_admin_replaces_a_lost_recovery_key_but_cannot_lock_its_holder_out() {
+    let log = with(&founded(), A, grant(X, NodeRole::Worker));
+    let first = with(&log, A, recovery_key(RECOVERY));
+    let second = Key(31);
+    let replaced = with(&first, B, recovery_key(second));
+    assert_eq!(replaced.roster().recovery_key(), Some(id(second)));
+    let stolen = with(&replaced, second, expel(A));
+    let stolen = with(&stolen, second, recovery_key(Key(32)));
+    assert_eq!(members(stolen.roster()), [2, 3, 4]);
+    // The holder of the first key may or may not have seen the replacement.
+    let unaware = with(&first, RECOVERY, expel(B));
+    for log in [
+        with(&stolen, RECOVERY, expel(B)),
+        union(&stolen, &unaware),
+        union(&unaware, &stolen),
+    ] {
+        assert_eq!(log.roster().recovery_keys(), [id(RECOVERY)]);
+        assert!(log.roster().is_expelled(&B.node()));
+    }
+}
+
+#[test]
 fn the_recovery_key_outranks_a_thief_who_backdates() {
     let root = founded();
     let log = with(&root, A, grant(X, NodeRole::Worker));
     let log = with(&log, A, recovery_key(RECOVERY));
-    let refused = refusal(&log, B, recovery_key(Key(31)));
-    assert_eq!(refused, TrustError::HasRecoveryKey);
     let thief = with(&with(&root, B, expel(A)), B, expel(C));
     let log = union(&log, &with(&thief, B, recovery_key(Key(31))));
     assert_eq!(members(log.roster()), [2]);

@@ -9,7 +9,7 @@ mod run;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures::StreamExt as _;
@@ -19,14 +19,15 @@ use starling_api::{
     ApiError, BackupKey, BackupProgress, BackupStatus, BackupView, InitBackup, ItemStream, Problem,
     RestoreBackup, SelectBackup, SetBackup, codes,
 };
+use starling_backup::inventory::peers;
 use starling_backup::journal::{self, Journal};
 use starling_backup::key::{self, Access};
 use starling_backup::restic::{self, Repository};
+use starling_backup::restores::{self, RestoreReport};
 use starling_backup::retention::Commit;
 use starling_backup::schedule::{
     Attempt, Outcome, Plan, Policy, Record, Report, Settings, State, lost_settings,
 };
-use starling_engine::Engine;
 use starling_http::backend::backups::Backups;
 use starling_peer::backup::{Confidential, Operation};
 use starling_sorted::SortedMap;
@@ -49,6 +50,10 @@ struct Shared {
     /// Held while the journal is written.
     writing: tokio::sync::Mutex<()>,
     running: Mutex<Option<Progress>>,
+    /// The ID of the backup that this node restores, and the progress of that.
+    restoring: Mutex<Option<(String, Progress)>>,
+    /// The failure of the last restore, if no client has seen it.
+    restore_failure: Mutex<Option<String>>,
     /// Held by a run, a verification or a restore.
     turn: Arc<tokio::sync::Mutex<()>>,
     cancelled: Notify,
@@ -66,6 +71,8 @@ impl BackupService {
             journal: Mutex::new(Journal::read(data_dir)),
             writing: tokio::sync::Mutex::default(),
             running: Mutex::default(),
+            restoring: Mutex::default(),
+            restore_failure: Mutex::default(),
             turn: Arc::default(),
             cancelled: Notify::new(),
             manifests: Mutex::default(),
@@ -132,7 +139,23 @@ impl NodeService {
             running,
             has_restic: restic::is_installed(),
             has_ended: self.secrets.has_removed_backup_settings(),
+            restores: self.restore_report().await.unwrap_or_default(),
         }
+    }
+
+    async fn restore_report(&self) -> Result<RestoreReport, ApiError> {
+        let read = |engine: &starling_engine::Engine| {
+            let me = node_ref(engine, &engine.gossip().me());
+            (RestoreReport::of(engine), me)
+        };
+        let (mut report, me) = self.read(read).await?;
+        let restoring = self.backups.0.restoring.lock().clone();
+        report.running = restoring.map(|(backup, progress)| {
+            let step = progress.current().step;
+            format!("{} is restoring backup {backup}: {step}", me.label())
+        });
+        report.failure = self.backups.0.restore_failure.lock().clone();
+        Ok(report)
     }
 
     async fn learn_record(&self, news: Record) {
@@ -145,16 +168,12 @@ impl NodeService {
     }
 }
 
-/// The other live members whose records have arrived.
-fn peers(engine: &Engine) -> Vec<NodeId> {
-    let members = engine
-        .gossip()
-        .members()
-        .filter(|it| it.state.is_live() && it.node != engine.gossip().me());
-    members
-        .filter(|it| it.fixed.is_some())
-        .map(|it| it.node)
-        .collect()
+/// The state of backups and restores, as `status` needs it.
+pub(crate) struct BackupHealth {
+    /// `None` unless backups are set up.
+    pub(crate) record: Option<Record>,
+    pub(crate) problem: Option<Problem>,
+    pub(crate) restores: Vec<Problem>,
 }
 
 impl Cluster {
@@ -221,12 +240,20 @@ impl Cluster {
         Ok(self.settle(&self.backup_reports().await?).await)
     }
 
-    /// The outer option is empty unless backups are set up.
-    pub(crate) async fn backup_problem(&self) -> Result<Option<Option<Problem>>, ApiError> {
+    pub(crate) async fn backup_health(&self) -> Result<BackupHealth, ApiError> {
         let reports = self.backup_reports().await?;
-        Ok(match self.settle(&reports).await {
-            Some(state) => Some(state.problem(self.local.date_ms())),
-            None => lost_settings(&reports).map(Some),
+        let restores = Vec::from_iter(reports.iter().map(|(_, report)| &report.restores));
+        let (record, problem) = match self.settle(&reports).await {
+            Some(state) => {
+                let problem = state.problem(self.local.date_ms());
+                (Some(state.record), problem)
+            }
+            None => (None, lost_settings(&reports)),
+        };
+        Ok(BackupHealth {
+            record,
+            problem,
+            restores: restores::problems(&restores),
         })
     }
 
@@ -254,6 +281,7 @@ impl Cluster {
             access,
             host: self.net.node().short(),
             work_dir,
+            date_ms: (Instant::now(), self.local.date_ms()),
         })
     }
 
@@ -292,6 +320,7 @@ impl Cluster {
             policy,
             is_paused: false,
             changed_ms: 0,
+            paused_jobs: Vec::new(),
         }
     }
 
@@ -338,9 +367,11 @@ impl Cluster {
         self.backup_status().await
     }
 
-    /// Starts the scheduled runs while this node is the scheduler. Never returns.
+    /// Finishes an interrupted restore, and then starts the scheduled runs while this node is the scheduler. Never
+    /// returns.
     pub fn schedule_backups(self, interval: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            self.resume_restore().await;
             loop {
                 tokio::time::sleep(interval).await;
                 if self.local.secrets.held_backup_settings().await.is_none() {
@@ -370,7 +401,7 @@ impl Cluster {
         let (state, now_ms) = (self.backup_state().await.ok()??, self.local.date_ms());
         (state.scheduler == self.net.node()
             && state.running.is_none()
-            && state.next_ms()? <= now_ms)
+            && state.next_ms(now_ms)? <= now_ms)
             .then_some((state, now_ms))
     }
 }
@@ -380,7 +411,7 @@ impl Backups for Cluster {
     async fn init_backups(&self, request: InitBackup) -> Result<BackupKey, ApiError> {
         let old = self.stored_settings().await?;
         if let Some(old) = old.as_ref().filter(|_| !request.force) {
-            let remedy = "use `starling backup set`, or --force for another repository or a new key; if the shell has just emptied your key file, you need a new key";
+            let remedy = "use `starling backup set`, or --force for another repository or a new key; if your key file is lost, you need a new key";
             return Err(ApiError::invalid(
                 "force",
                 format!("backups already go to {}", old.plan.repository),
@@ -432,11 +463,16 @@ impl Backups for Cluster {
             request.node.is_some() || request.variables.is_some(),
             request.paused == Some(true),
         );
+        let mut settings = self.stored_settings().await?;
+        let mut unstarted = Ok(());
+        if request.paused == Some(false) {
+            let jobs = settings
+                .as_mut()
+                .map(|it| std::mem::take(&mut it.plan.paused_jobs));
+            unstarted = self.resume_schedules(jobs.unwrap_or_default()).await;
+        }
         let settings = self
-            .changed_settings(
-                self.stored_settings().await?.ok_or_else(not_set_up)?,
-                request,
-            )
+            .changed_settings(settings.ok_or_else(not_set_up)?, request)
             .await?;
         if needs_probe {
             self.complete_on(
@@ -449,7 +485,7 @@ impl Backups for Cluster {
         if pauses && status.running.take().is_some() {
             self.on_runner(Operation::Cancel).await?.count().await;
         }
-        Ok(status)
+        unstarted.map(|()| status)
     }
 
     async fn backup_status(&self) -> Result<BackupStatus, ApiError> {
@@ -458,7 +494,7 @@ impl Backups for Cluster {
             node: self
                 .node_label(state.runner.unwrap_or(state.plan.node))
                 .await,
-            next_at_ms: state.next_ms(),
+            next_at_ms: state.next_ms(self.local.date_ms()),
             problem: state.problem(self.local.date_ms()),
             complete_at_ms: state.record.complete_ms,
             running: state.running,

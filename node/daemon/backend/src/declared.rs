@@ -5,11 +5,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use starling_api::{
-    ApiError, DeclaredProject, DeclaredState, RevisionView, SetProject, StoppedContainer, codes,
+    ApiError, CommitNotes, DeclaredProject, DeclaredState, RevisionView, SetProject,
+    StoppedContainer, codes,
 };
 use starling_content::Hold;
 use starling_engine::declared::{
-    Apply, Change, Check, Edit, Progress, Provenance, Subject, name_of,
+    Apply, Change, Check, Edit, Origin, Progress, Provenance, Subject, name_of,
 };
 use starling_engine::{Command, Engine};
 use starling_http::backend::projects::{
@@ -20,8 +21,8 @@ use starling_placement::fairness::DEFAULT_WEIGHT;
 use starling_request::{project_settings, request_from_spec, spec_from_request};
 use starling_sorted::SortedMap;
 use starling_views::declared as views;
-use starling_wire::declared::{Name, Transition};
-use starling_wire::{Digest, JobId, JobSpec};
+use starling_wire::declared::{Name, PollRecord, Transition};
+use starling_wire::{Digest, JobId, JobSpec, StaticHash};
 
 use super::updates::FILE_TRANSFER_TIMEOUT;
 use super::{Cluster, Owner, warn};
@@ -46,6 +47,35 @@ fn has_same_tasks(old: &JobSpec, new: &JobSpec) -> bool {
     converted(old)
         .zip(converted(new))
         .is_some_and(|(old, new)| old.transition_to(&new) <= Transition::Retarget)
+}
+
+const fn origin_of(change: &ProjectChange) -> Origin {
+    match change.commit {
+        Some(_) => Origin::Poll,
+        None => Origin::User,
+    }
+}
+
+/// Completes the findings about a commit with the cluster's own warnings.
+fn poll_record(notes: CommitNotes, unchecked: &[String], prepared: &[Prepared]) -> PollRecord {
+    let keys = |names: &[String]| names.iter().map(|name| StaticHash::key_of(name)).collect();
+    let mut warnings = [unchecked, &notes.warnings].concat();
+    for one in prepared {
+        let name = &one.spec.name;
+        warnings.extend(
+            one.warnings
+                .iter()
+                .map(|text| format!("job {name}: {text}")),
+        );
+    }
+    PollRecord {
+        inputs: notes.inputs,
+        defined: keys(&notes.defined),
+        secrets: keys(&notes.secrets),
+        warnings,
+        failure: notes.failure,
+        ..PollRecord::default()
+    }
 }
 
 /// The state of a project just after this node has declared these definitions.
@@ -103,9 +133,20 @@ impl Projects for Cluster {
     ) -> Result<ProjectChange, ApiError> {
         let change = move |engine: &Engine| {
             let (number, revision) = views::revision(engine, &project, number)?;
+            let table = engine.declarations();
+            let later = table
+                .revisions(&project)
+                .filter(|(other, _)| *other > number);
+            let later = later.flat_map(|(_, revision)| &revision.services);
+            let later = Vec::from_iter(later.filter_map(|(hash, _)| table.definition(*hash)));
             let jobs = revision.services.iter().map(|(hash, _)| {
-                let mut spec = engine.declarations().definition(*hash)?.definition();
+                let mut spec = table.definition(*hash)?.definition();
                 spec.forget_finished_steps();
+                for successor in &later {
+                    if successor.name == spec.name {
+                        spec.learn_images_from(successor);
+                    }
+                }
                 Some(spec)
             });
             let late = || {
@@ -231,12 +272,10 @@ impl Cluster {
             let quota = quotas.get(&change.project);
             let prepared = self.prepare_all(&mut change, quota, first).await?;
             first += prepared.len();
-            if change.commit.is_some() {
-                self.require_follow(&change.project).await?;
-            }
             self.check_base(&change.project, change.merges, change.source)
                 .await?;
             let apply = Apply {
+                origin: origin_of(&change),
                 project: change.project,
                 jobs: prepared.into_iter().map(|one| one.spec).collect(),
                 unchanged: change.keep_images,
@@ -279,6 +318,7 @@ impl Cluster {
 
     async fn apply_change(&self, mut change: ProjectChange) -> Result<DeclaredProject, ApiError> {
         let prepared = self.prepare_all(&mut change, None, 0).await?;
+        let origin = origin_of(&change);
         let ProjectChange {
             project,
             keep_images,
@@ -289,11 +329,16 @@ impl Cluster {
             restores,
             merges,
             commit,
+            poll,
             ..
         } = change;
+        let specs = Vec::from_iter(prepared.iter().map(|one| one.spec.clone()));
+        let unchecked = self.move_in(specs.clone()).await?;
+        let poll = poll.map(|notes| Box::new(poll_record(notes, &unchecked, &prepared)));
         let apply = Apply {
             project: project.clone(),
-            jobs: prepared.iter().map(|it| it.spec.clone()).collect(),
+            jobs: specs.clone(),
+            origin,
             unchanged: keep_images,
             stopped: stop,
             prunes: prune,
@@ -301,15 +346,11 @@ impl Cluster {
                 author,
                 source,
                 restores,
-                commit: commit.clone(),
+                commit,
+                poll,
             }),
         };
         let is_last = apply.provenance.is_some();
-        if commit.is_some() {
-            self.require_follow(&project).await?;
-        }
-        let specs = apply.jobs.clone();
-        let unchecked = self.move_in(specs.clone()).await?;
         // The second check finds a command that another node has accepted at the same moment.
         self.check_base(&project, merges, source).await?;
         self.write(Change::Apply(apply)).await?;
@@ -442,6 +483,12 @@ impl Cluster {
 
     /// Waits until a second node has the files of a service's new job.
     pub(crate) async fn copy_files(&self, name: Name) {
+        let (job, owner) = self.declared_job(name).await;
+        self.hand_over_files(job, &owner).await;
+    }
+
+    /// Waits until an owner has acted on the last command for a service. The caller limits the time.
+    pub(crate) async fn declared_job(&self, name: Name) -> (JobId, Owner) {
         loop {
             let name = name.clone();
             let job = move |engine: &Engine| {
@@ -460,8 +507,8 @@ impl Cluster {
                     },
                 ))
             };
-            if let Ok(Some((job, owner))) = self.local.read(job).await {
-                return self.hand_over_files(job, &owner).await;
+            if let Ok(Some(found)) = self.local.read(job).await {
+                return found;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

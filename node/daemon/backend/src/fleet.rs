@@ -3,6 +3,7 @@
 mod follow;
 mod git;
 mod labels;
+mod poller;
 mod registries;
 mod upgrade;
 

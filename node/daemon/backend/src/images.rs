@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use starling_api::{ApiError, ImageStatus, JobDetail, PullPolicy};
 use starling_exec::processors_for;
 use starling_http::JobRef;
-use starling_sorted::SortedSet;
+use starling_sorted::{Order as _, SortedSet};
 use starling_transfer::Offer;
 use starling_views::images::{from_view, view};
 use starling_wire::{Container, ImageId, JobSpec, Pull, Restart, Step};
@@ -192,7 +192,12 @@ impl Cluster {
                 &self.candidates(&offers, (&spec.project, &name)),
                 same.map(|job| Previous::of(job, "")).as_ref(),
             );
-            container.resolved.ids = chosen.into_iter().map(|(image, _)| image).collect();
+            self.record(
+                container,
+                chosen,
+                same.map(|job| Previous::of(job, "")),
+                &offers,
+            );
         }
         let mut paths = anonymous_volumes(container, &offers);
         // The new image may not be pulled yet, and the previous version may have been submitted before its own was.
@@ -231,8 +236,43 @@ impl Cluster {
                 &self.candidates(&offers, (project, &container.image)),
                 same.as_ref(),
             );
-            container.resolved.ids = chosen.into_iter().map(|(image, _)| image).collect();
+            self.record(container, chosen, same, &offers);
         }
+    }
+
+    /// Stores the result of [`choose`] in a container.
+    fn record(
+        &self,
+        container: &mut Container,
+        chosen: Vec<(ImageId, bool)>,
+        previous: Option<Previous>,
+        offers: &[(String, Offer)],
+    ) {
+        let is_newer = chosen.iter().any(|(_, is_newer)| *is_newer);
+        container.resolved.ids = chosen.into_iter().map(|(image, _)| image).collect();
+        if is_newer && previous.is_some_and(|previous| previous.ids.is_empty()) {
+            self.note_previous_images(container, offers);
+        }
+    }
+
+    /// Records the images that a version without IDs has run, in the container of its successor. A pull moves no tag,
+    /// so the nodes still have them under the container's name.
+    pub(crate) fn note_previous_images(
+        &self,
+        container: &mut Container,
+        offers: &[(String, Offer)],
+    ) {
+        let resolved = &mut container.resolved;
+        let mut found = Vec::from_iter(
+            offers
+                .iter()
+                .filter_map(|it| Candidate::new(it, &self.me.id)),
+        );
+        found.retain(|it| !resolved.ids.iter().any(|new| new.is_same(&it.image)));
+        // The tasks have fetched their images, so those come before any that a user has put on a node.
+        found.order_by_key(|it| (it.image.arch.clone(), !it.cached, it.created_ms));
+        found.dedup_by(|later, first| later.image.arch == first.image.arch);
+        resolved.previous = found.into_iter().map(|it| it.image).collect();
     }
 
     /// The job that a new one replaces, or else the latest one with its project and name.

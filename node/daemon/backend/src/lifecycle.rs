@@ -6,13 +6,14 @@ use starling_api::{
     ApiError, Change, Changed, JobDetail, JobState, JobSummary, RunsOn, TargetState, UpdateState,
     codes,
 };
-use starling_engine::{Command, CommandError, Reply};
+use starling_engine::{Command, CommandError, Engine, Reply, declared};
 use starling_http::{Backend as _, JobRef, StopTarget, TaskRef};
 use starling_peer::call;
 use starling_request::spec_from_request;
 use starling_transfer::{FetchError, Label};
 use starling_views::names;
 use starling_views::refusal::refused;
+use starling_wire::declared::Verb;
 use starling_wire::{JobId, JobSpec};
 
 use super::node_service::NodeService;
@@ -21,6 +22,8 @@ use super::{Cluster, Owner};
 
 /// Time without progress after which a file of a stopped job counts as gone.
 const FILE_SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time for an owner to create the job of a declaration.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl NodeService {
     /// Starts a stopped job that this node owns.
@@ -44,7 +47,12 @@ impl NodeService {
 
 impl Cluster {
     pub(crate) async fn start_job(&self, job: &JobRef) -> Result<Changed, ApiError> {
-        let (id, owner, detail) = self.version_to_start(job).await?;
+        let (id, owner, detail) = match self.version_to_start(job).await {
+            Err(error) if error.code == codes::NOT_FOUND => {
+                return self.start_declaration(job).await?.ok_or(error);
+            }
+            found => found?,
+        };
         let name = name_of(&detail.summary);
         match detail.summary.state {
             JobState::Active if is_scaled_to_zero(&detail) => {
@@ -85,6 +93,51 @@ impl Cluster {
             self.hand_over_files(job, &owner).await;
         }
         Ok(started)
+    }
+
+    /// Starts a stopped service that has no job, as after a restore. `None` unless the reference names exactly one.
+    async fn start_declaration(&self, job: &JobRef) -> Result<Option<Changed>, ApiError> {
+        let job = job.clone();
+        let stopped = move |engine: &Engine| {
+            let table = engine.declarations();
+            let named = table
+                .services(None)
+                .filter(|it| job.is_name_of(&it.name.0, &it.name.1));
+            let [service] = Vec::from_iter(named)[..] else {
+                return None;
+            };
+            let is_kept =
+                table.restore_mark(service).is_some() || table.last_switch(service) == Verb::Stop;
+            Some(
+                table
+                    .goal(service)
+                    .filter(|goal| !goal.runs && is_kept)?
+                    .spec,
+            )
+        };
+        let Some(spec) = self.local.read(stopped).await? else {
+            return Ok(None);
+        };
+        self.local.secrets.pin(&mut spec.definition()).await?;
+        let _held = self.contents.check_files(&spec).await?;
+        let name = declared::name_of(&spec);
+        self.write(declared::Change::Edit(
+            name.clone(),
+            declared::Edit::start(),
+        ))
+        .await?;
+        let created = tokio::time::timeout(CREATION_TIMEOUT, self.declared_job(name)).await;
+        let (job, owner) = created.map_err(|_| {
+            let text = "the job is declared, but has not been created yet";
+            ApiError::new(codes::TIMEOUT, text).with_remedy("the cluster continues by itself")
+        })?;
+        if spec.contents().next().is_some() {
+            self.hand_over_files(job, &owner).await;
+        }
+        Ok(Some(Changed {
+            job: job.to_string(),
+            is_new: true,
+        }))
     }
 
     /// Waits a limited time until an owner other than this node has the job's files.

@@ -90,8 +90,10 @@ async fn notify(cluster: &Cluster, outboxes: &[mpsc::Sender<Notification>], dela
     let mut events = follow(cluster).await;
     loop {
         tokio::select! {
-            _ = backups.tick() => if let Ok(Some(problem)) = cluster.backup_problem().await {
-                problems.observe_backups(problem.map(|it| it.text), Instant::now());
+            _ = backups.tick() => if let Ok(health) = cluster.backup_health().await
+                && (health.record.is_some() || health.problem.is_some())
+            {
+                problems.observe_backups(health.problem.map(|it| it.text), Instant::now());
             },
             event = events.next() => match event {
                 Some(Ok(event)) => {

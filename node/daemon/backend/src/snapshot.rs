@@ -51,24 +51,21 @@ impl Cluster {
         Ok(snapshot)
     }
 
-    /// The missing paths of each live node by its ID, if all of them respond.
-    async fn missing_on_all(
+    /// The missing paths of each node that has responded by its ID, and whether those are all live nodes.
+    pub(crate) async fn missing_on_nodes(
         &self,
         paths: &[String],
-    ) -> Option<SortedMap<String, BTreeSet<String>>> {
-        let mut missing: SortedMap<_, BTreeSet<_>> = SortedMap::new();
+    ) -> Result<(SortedMap<String, BTreeSet<String>>, bool), ApiError> {
+        let (mut missing, mut is_complete) = (SortedMap::<_, BTreeSet<_>>::new(), true);
         for chunk in paths.chunks(MAX_PATHS) {
-            let (mut answers, silent) = self
-                .ask_all(&call::MissingPaths(chunk.to_vec()))
-                .await
-                .ok()?;
-            silent.is_empty().then_some(())?;
-            answers.push((self.net.node(), missing_paths(chunk.to_vec()).await.ok()?));
+            let (mut answers, silent) = self.ask_all(&call::MissingPaths(chunk.to_vec())).await?;
+            is_complete &= silent.is_empty();
+            answers.push((self.net.node(), missing_paths(chunk.to_vec()).await?));
             for (node, paths) in answers {
                 missing.entry(node.to_string()).or_default().extend(paths);
             }
         }
-        Some(missing)
+        Ok((missing, is_complete))
     }
 
     /// Adds the nodes that have each job's paths and secrets. They stay unknown if a node does not respond or refuses.
@@ -82,10 +79,12 @@ impl Cluster {
                 .collect::<SortedSet<_>>(),
         );
         let (missing, secrets, standbys) = tokio::join!(
-            self.missing_on_all(&paths),
+            self.missing_on_nodes(&paths),
             self.local.secrets.list(),
             self.local.secrets.standbys()
         );
+        let missing = missing.ok();
+        let missing = missing.and_then(|(missing, is_complete)| is_complete.then_some(missing));
         let mut copies: SortedMap<_, Vec<String>> = SortedMap::new();
         for (node, stored) in standbys? {
             for (job, id) in stored {

@@ -141,7 +141,7 @@ impl Status for Cluster {
             self.volume_status(),
             self.trust(),
             self.local.secrets.status(),
-            self.backup_problem(),
+            self.backup_health(),
             self.all_findings(declared)
         )?;
         let mut warnings = trust.problems();
@@ -149,10 +149,12 @@ impl Status for Cluster {
             warnings.retain(|text| own.problems.iter().all(|it| it.2 != *text));
         }
         let mut found = problems(&parts, &nodes.items, &jobs);
+        let is_backed_up = |volume: &str| backups.record.as_ref().map(|it| it.covers(volume));
         for (_, part) in &parts {
-            found.extend(part.unprotected_volumes(backups.is_some()));
+            found.extend(part.unprotected_volumes(&is_backed_up));
         }
-        found.extend(backups.flatten());
+        found.extend(backups.problem);
+        found.extend(backups.restores);
         warnings.extend(self.local.read(crate::fleet::upgrade_problem).await?);
         found.extend(crate::secrets::problems(
             secrets,

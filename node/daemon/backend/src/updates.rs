@@ -131,9 +131,16 @@ impl NodeService {
             let current = engine.job(job)?;
             let versions =
                 std::iter::successors(Some(current), |job| engine.job(job.spec.replaces?));
-            let mut versions = versions.take(engine.jobs().count());
-            let differing = versions.find(|version| !current.is_same_version(version))?;
-            Some((*differing.spec).clone())
+            let mut later = current;
+            for version in versions.take(engine.jobs().count()) {
+                if !current.is_same_version(version) {
+                    let mut spec = (*version.spec).clone();
+                    spec.learn_images_from(&later.spec);
+                    return Some(spec);
+                }
+                later = version;
+            }
+            None
         };
         self.read(earlier).await?.ok_or_else(none)
     }

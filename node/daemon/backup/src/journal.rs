@@ -1,16 +1,19 @@
 //! This node's results of backups and restores, in its data directory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
+use starling_api::RestoreBackup;
 use starling_local::identity::write_secret;
+use starling_types::{NodeId, Time};
 
 use crate::schedule::Record;
 
 const FILE: &str = "journal.json";
+const PENDING_FILE: &str = "restore.json";
 
 /// Stored data depends on its fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,8 +22,39 @@ pub struct Journal {
     pub record: Record,
     /// The result of the present run if the daemon exits before its end.
     pub interrupted: Option<Record>,
-    /// The last backup that was restored, and the volumes that it has filled.
+    /// The backup of the last restore that has left work to do, and the volumes that it has filled.
     pub restored: (String, BTreeSet<String>),
+    /// The term of each of those volumes then. With another term it may have been deleted and created again.
+    pub terms: BTreeMap<String, u32>,
+}
+
+/// A restore that has begun to change the cluster. The daemon continues it after a restart.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct PendingRestore {
+    /// It names its backup by ID, and has the key.
+    pub request: RestoreBackup,
+    pub author: String,
+    pub began: Time,
+    /// The nodes that get its volumes.
+    pub nodes: Vec<NodeId>,
+}
+
+impl PendingRestore {
+    pub fn read(data_dir: &Path) -> Option<Self> {
+        let bytes = fs::read(data_dir.join("backup").join(PENDING_FILE)).ok()?;
+        serde_json::from_slice(&bytes).ok()
+    }
+
+    pub fn write(&self, data_dir: &Path) -> io::Result<()> {
+        let file = directory(data_dir)?.join(PENDING_FILE);
+        write_secret(&file, &serde_json::to_vec(self)?).map_err(io::Error::other)
+    }
+
+    pub fn remove(data_dir: &Path) -> io::Result<()> {
+        let dir = directory(data_dir)?;
+        fs::remove_file(dir.join(PENDING_FILE))?;
+        fs::File::open(dir)?.sync_all()
+    }
 }
 
 /// Creates the private subdirectory of the data directory.

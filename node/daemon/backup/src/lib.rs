@@ -4,17 +4,22 @@
 //!   a run:  start marker ─▶ one snapshot per archive ─▶ manifest ─▶ check ─▶ retention
 //! ```
 //!
-//! The manifest commits the run. `retention` and `schedule` decide without I/O.
+//! The manifest commits the run. `inventory`, `coverage`, `restores`, `retention` and `schedule` decide without I/O.
 
 // Only the deterministic packages must avoid the clock and unseeded randomness.
 #![allow(clippy::disallowed_methods)]
 
+pub mod coverage;
+pub mod inventory;
 pub mod journal;
 pub mod key;
 pub mod manifest;
 pub mod restic;
+pub mod restores;
 pub mod retention;
 pub mod schedule;
+#[cfg(test)]
+mod schedules;
 
 use std::io;
 
@@ -27,7 +32,7 @@ pub enum BackupError {
     )]
     NoRestic,
     #[error(
-        "the key does not open the repository; use the file that `starling backup init` printed for it"
+        "the key does not open the repository; use the file that `starling backup init` wrote for it"
     )]
     WrongKey,
     #[error("the repository is in use or has a stale lock, which expires after 30 minutes")]

@@ -11,6 +11,7 @@ use starling_secrets::{SavedSecret, Sealed};
 use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::JobSpec;
 use starling_types::{JobId, codec};
+use starling_wire::declared::{PollRecord, Repository};
 
 use crate::BackupError;
 use crate::schedule::Policy;
@@ -66,7 +67,7 @@ pub struct Image {
     pub archive: Archive,
 }
 
-/// A service or schedule that should run.
+/// A service or schedule.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Job {
     pub name: String,
@@ -78,6 +79,17 @@ pub struct Job {
     /// Whether it had not started yet because of its `after`.
     #[serde(default)]
     pub is_waiting: bool,
+    /// Whether a user had stopped it.
+    #[serde(default)]
+    pub is_stopped: bool,
+}
+
+/// The repository that a project follows, and its last commit.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Followed {
+    pub repository: Repository,
+    pub commit: Option<String>,
+    pub poll: Option<PollRecord>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -108,6 +120,8 @@ pub struct Manifest {
     pub succeeded: Vec<Encoded<JobSpec>>,
     /// The hash of the last source of each project.
     pub sources: BTreeMap<String, String>,
+    /// By project.
+    pub follows: SortedMap<String, Encoded<Followed>>,
     pub projects: Vec<ProjectView>,
     pub users: Vec<UserView>,
     pub nodes: SortedMap<String, Node>,

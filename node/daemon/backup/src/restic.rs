@@ -3,11 +3,10 @@
 use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use starling_local::programs::{Group, tail};
-use starling_sorted::Order as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{ChildStdin, Command};
 use tokio::task::JoinHandle;
@@ -16,7 +15,7 @@ use tokio::time::timeout;
 use crate::BackupError;
 use crate::key::Access;
 use crate::manifest::{self, Archive, Manifest};
-use crate::retention::{Part, Snapshot};
+use crate::retention::{self, Part, Snapshot};
 
 /// The tag of all snapshots that retention may delete.
 const TAG: &str = "starling";
@@ -44,6 +43,8 @@ pub struct Repository {
     pub host: String,
     /// The directory for restic's cache and temporary files. Without it, restic only reads, and takes no lock.
     pub work_dir: Option<PathBuf>,
+    /// The cluster's time at an instant, in milliseconds since 1970. restic would use the clock of its machine.
+    pub date_ms: (Instant, u64),
 }
 
 /// A running restic. Dropping it kills restic and its ssh.
@@ -209,6 +210,7 @@ impl Repository {
             .env_clear()
             .envs(inherited)
             .envs(self.access.environment())
+            .env("TZ", "UTC")
             .arg("--quiet")
             .args(arguments);
         match &self.work_dir {
@@ -246,7 +248,7 @@ impl Repository {
         self.run(&["unlock"], STALL_TIMEOUT).await.map(drop)
     }
 
-    /// The snapshots of Starling, oldest first.
+    /// The snapshots of Starling. The manifest of the latest backup is last.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, BackupError> {
         #[derive(Deserialize)]
         struct Listed {
@@ -292,7 +294,9 @@ impl Repository {
                 .iter()
                 .find_map(|tag| tag.strip_prefix("run="))?
                 .to_owned();
+            let mut numbers = it.tags.iter().filter_map(|tag| tag.strip_prefix("number="));
             Some(Snapshot {
+                number: numbers.find_map(|text| text.parse().ok()).unwrap_or(0),
                 id: it.id,
                 at_ms,
                 host: it.hostname,
@@ -301,18 +305,42 @@ impl Repository {
             })
         });
         let mut all = Vec::from_iter(all);
-        all.order_by_key(|it| it.at_ms);
+        retention::sort(&mut all);
         Ok(all)
     }
 
+    /// Begins the start marker or an archive of a run.
     pub fn upload(&self, run: &str, part: Part, file: &str) -> Result<Upload, BackupError> {
-        let (tags, name) = (
-            format!("--tag={TAG},{},run={run}", part.tag()),
-            format!("--stdin-filename={file}"),
+        self.upload_with(&format!("{},run={run}", part.tag()), file)
+    }
+
+    /// Stores the manifest that makes a run a backup. See [`Snapshot::number`].
+    pub async fn commit(&self, manifest: &Manifest, number: u64) -> Result<(), BackupError> {
+        let tags = format!(
+            "{},run={},number={number}",
+            Part::Manifest.tag(),
+            manifest.id
         );
+        let upload = self.upload_with(&tags, manifest::FILE)?;
+        upload.write(&manifest.to_bytes()?).await?.finish().await?;
+        Ok(())
+    }
+
+    fn upload_with(&self, tags: &str, file: &str) -> Result<Upload, BackupError> {
+        let (instant, date_ms) = self.date_ms;
+        let now = jiff::Timestamp::from_millisecond(date_ms.cast_signed())
+            .and_then(|date| date.checked_add(instant.elapsed()))
+            .map_err(io::Error::other)?;
         let mut process = self.start(
             &[
-                "backup", "--json", "--stdin", &name, &tags, "--host", &self.host,
+                "backup",
+                "--json",
+                "--stdin",
+                &format!("--stdin-filename={file}"),
+                &format!("--tag={TAG},{tags}"),
+                &format!("--time={}", now.strftime("%F %T%.3f")),
+                "--host",
+                &self.host,
             ],
             Stdio::piped(),
         )?;

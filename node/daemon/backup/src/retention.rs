@@ -47,6 +47,9 @@ impl Part {
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     pub id: String,
+    /// For a manifest, one more than those that existed when its run began. It orders the backups, whatever the clocks
+    /// were. It is 0 for those of 0.4.0.
+    pub number: u64,
     pub at_ms: u64,
     pub host: String,
     pub part: Part,
@@ -58,9 +61,22 @@ pub struct Snapshot {
 pub struct Commit {
     pub snapshot: String,
     pub run: String,
+    /// See [`Snapshot::number`].
+    pub number: u64,
     pub at_ms: u64,
     pub is_complete: bool,
     pub archives: BTreeSet<String>,
+}
+
+/// The number of the manifest of a run that has found these snapshots.
+pub fn next_number(snapshots: &[Snapshot]) -> u64 {
+    let last = snapshots.iter().map(|snapshot| snapshot.number).max();
+    last.unwrap_or(0).saturating_add(1)
+}
+
+/// Sorts snapshots so that the manifest of the latest backup is last.
+pub fn sort(snapshots: &mut [Snapshot]) {
+    snapshots.order_by_key(|snapshot| (snapshot.number, snapshot.at_ms));
 }
 
 /// For each kind of period, the number of latest periods whose last backup is retained.
@@ -93,7 +109,7 @@ impl Keep {
     pub fn expired(&self, commits: &[Commit], own: &str, time_zone: &str) -> Vec<String> {
         let zone = TimeZone::get(time_zone).unwrap_or(TimeZone::UTC);
         let mut newest = Vec::from_iter(commits);
-        newest.order_by_key(|it| std::cmp::Reverse((it.at_ms, &it.run)));
+        newest.order_by_key(|it| std::cmp::Reverse((it.number, it.at_ms, &it.run)));
         let mut retained = SortedSet::from([own]);
         retained.extend(newest.iter().find(|it| it.is_complete).map(|it| &*it.run));
         for (count, format) in &self.0 {
@@ -188,6 +204,21 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_backup_with_a_date_in_the_future_displaces_no_later_one() {
+        let commit = |number: u64, day: u64| Commit {
+            snapshot: number.to_string(),
+            run: number.to_string(),
+            number,
+            at_ms: day * DAY_MS,
+            is_complete: true,
+            ..Commit::default()
+        };
+        let commits = [commit(1, 400), commit(2, 2), commit(3, 3)];
+        let keep: Keep = "2".parse().unwrap();
+        assert_eq!(keep.expired(&commits, "3", "UTC"), ["1"]);
+    }
+
     /// The state of one node's run between two calls of restic.
     #[derive(Default)]
     struct Run {
@@ -208,6 +239,7 @@ mod tests {
             let id = self.now_ms.to_string();
             self.snapshots.push(Snapshot {
                 id: id.clone(),
+                number: 0,
                 at_ms: self.now_ms,
                 host: host.into(),
                 part,

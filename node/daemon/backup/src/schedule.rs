@@ -7,9 +7,10 @@ use starling_api::{ApiError, BackupProgress, HealthLevel, Problem};
 use starling_peer::secrets::Recipient;
 use starling_spec::Schedule;
 use starling_spec::schedule::Times;
-use starling_types::NodeId;
+use starling_types::{JobId, NodeId};
 
 use crate::key::Access;
+use crate::restores::RestoreReport;
 use crate::retention::Keep;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -18,6 +19,8 @@ const RETRY_DELAY_MS: u64 = HOUR_MS / 4;
 /// A backup is overdue this long after its time, or after [`RUNNING_GRACE_MS`] while a run is in progress.
 const GRACE_MS: u64 = HOUR_MS;
 const RUNNING_GRACE_MS: u64 = 24 * HOUR_MS;
+/// The time by which the dates of two admins may differ.
+const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 /// The settings that a backup also records.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -77,7 +80,21 @@ pub struct Plan {
     pub fails_over: bool,
     pub policy: Policy,
     pub is_paused: bool,
+    /// The version of the settings: the time of their last change, or later than the previous version.
     pub changed_ms: u64,
+    /// The schedules without a project that a restore has stopped until backups are resumed.
+    #[serde(default)]
+    pub paused_jobs: Vec<JobId>,
+}
+
+impl Plan {
+    /// The time from which the schedule counts. A version in the future is from a wrong clock, and no time.
+    fn since_ms(&self, now_ms: u64) -> u64 {
+        match self.changed_ms <= now_ms.saturating_add(CLOCK_TOLERANCE_MS) {
+            true => self.changed_ms,
+            false => 0,
+        }
+    }
 }
 
 /// The value of the secret. Stored data depends on its fields.
@@ -111,8 +128,11 @@ pub struct Record {
     pub target: String,
     pub attempt: Option<Attempt>,
     pub complete_ms: Option<u64>,
-    /// The last check that found damage, or that read everything without finding any.
+    /// The last check that found damage, or that read everything without finding any. Its number is its time, or later
+    /// than that of the previous check.
     pub check: Option<(u64, Option<String>)>,
+    /// The start of the last run that has stored a backup, and the names of the volumes in that.
+    pub volumes: Option<(u64, Vec<String>)>,
 }
 
 impl Record {
@@ -138,10 +158,21 @@ impl Record {
                 .filter_map(|it| it.complete_ms)
                 .filter(|it| *it <= limit)
                 .max(),
-            check: records
-                .filter_map(|it| it.check.clone())
-                .filter(|it| it.0 <= limit)
-                .max(),
+            check: records.clone().filter_map(|it| it.check.clone()).max(),
+            volumes: records
+                .filter_map(|it| it.volumes.as_ref())
+                .filter(|(started_ms, _)| *started_ms <= limit)
+                .max()
+                .cloned(),
+        }
+    }
+
+    /// Whether the last backup has a volume.
+    pub fn covers(&self, volume: &str) -> bool {
+        match &self.volumes {
+            Some((_, names)) => names.iter().any(|name| name == volume),
+            // The runs of 0.4.0 recorded no names.
+            None => self.complete_ms.is_some(),
         }
     }
 
@@ -161,6 +192,7 @@ pub struct Report {
     pub has_restic: bool,
     /// Whether a user has removed the settings.
     pub has_ended: bool,
+    pub restores: RestoreReport,
 }
 
 /// The problem of a cluster that had backups, if no holder of their settings has reported.
@@ -207,12 +239,12 @@ impl State {
     }
 
     /// The time of the next run. A time that was missed is in the past.
-    pub fn next_ms(&self) -> Option<u64> {
+    pub fn next_ms(&self, now_ms: u64) -> Option<u64> {
         let last = self.record.attempt.as_ref();
-        let scheduled = self
-            .plan
-            .policy
-            .after(last.map_or(0, |it| it.started_ms).max(self.plan.changed_ms));
+        let scheduled = self.plan.policy.after(
+            last.map_or(0, |it| it.started_ms)
+                .max(self.plan.since_ms(now_ms)),
+        );
         let retry = last
             .filter(|it| matches!(it.outcome, Outcome::Failed(_)))
             .map(|it| it.ended_ms.saturating_add(RETRY_DELAY_MS));
@@ -229,7 +261,7 @@ impl State {
             .record
             .complete_ms
             .unwrap_or(0)
-            .max(self.plan.changed_ms);
+            .max(self.plan.since_ms(now_ms));
         let grace = if self.running.is_some() {
             RUNNING_GRACE_MS
         } else {
@@ -297,6 +329,7 @@ mod tests {
             policy: Policy::default(),
             is_paused: false,
             changed_ms: 0,
+            paused_jobs: Vec::new(),
         };
         let complete_ms = (outcome == Outcome::Complete).then_some(3 * HOUR_MS);
         let attempt = Some(Attempt {
@@ -308,14 +341,13 @@ mod tests {
             target: "t".into(),
             attempt,
             complete_ms,
-            check: None,
+            ..Record::default()
         };
         let report = Report {
             plan: Some(plan),
             record,
-            running: None,
             has_restic: true,
-            has_ended: false,
+            ..Report::default()
         };
         (0..3)
             .map(|node| (NodeId([node; 32]), report.clone()))
@@ -325,7 +357,7 @@ mod tests {
     #[test]
     fn a_missed_run_stays_due_and_becomes_overdue() {
         let mut state = State::of(&reports(Outcome::Complete), 100 * HOUR_MS).unwrap();
-        assert_eq!(state.next_ms(), Some(27 * HOUR_MS));
+        assert_eq!(state.next_ms(4 * HOUR_MS), Some(27 * HOUR_MS));
         assert_eq!(state.problem(28 * HOUR_MS), None);
         assert!(
             state
@@ -338,14 +370,17 @@ mod tests {
         assert_eq!(state.problem(29 * HOUR_MS), None);
         assert!(state.problem(52 * HOUR_MS).is_some());
         state.plan.is_paused = true;
-        assert_eq!(state.next_ms(), None);
+        assert_eq!(state.next_ms(4 * HOUR_MS), None);
     }
 
     #[test]
     fn a_failure_is_retried_and_only_s3_fails_over() {
         let mut reports = reports(Outcome::Failed("full".into()));
         let state = State::of(&reports, 4 * HOUR_MS).unwrap();
-        assert_eq!(state.next_ms(), Some(4 * HOUR_MS + RETRY_DELAY_MS));
+        assert_eq!(
+            state.next_ms(4 * HOUR_MS),
+            Some(4 * HOUR_MS + RETRY_DELAY_MS)
+        );
         assert_eq!(
             state.problem(4 * HOUR_MS).unwrap().level,
             HealthLevel::Error
@@ -368,6 +403,24 @@ mod tests {
         reports[1].1.has_ended = true;
         assert_eq!(lost_settings(&reports), None);
         assert_eq!(lost_settings(&[(reports[0].0, Report::default())]), None);
+    }
+
+    #[test]
+    fn settings_from_a_clock_that_was_ahead_delay_no_run_and_hide_no_problem() {
+        let mut state = State::of(&reports(Outcome::Complete), 4 * HOUR_MS).unwrap();
+        state.plan.changed_ms = 720 * HOUR_MS;
+        assert_eq!(state.next_ms(4 * HOUR_MS), Some(27 * HOUR_MS));
+        assert!(state.problem(72 * HOUR_MS).is_some());
+    }
+
+    #[test]
+    fn a_clock_that_is_behind_forgets_no_damage() {
+        let record = Record {
+            target: "t".into(),
+            check: Some((720 * HOUR_MS, Some("a pack is missing".into()))),
+            ..Record::default()
+        };
+        assert!(Record::merged("t", [record].iter(), 0).damage().is_some());
     }
 
     #[test]

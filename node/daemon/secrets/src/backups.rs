@@ -5,16 +5,14 @@ use starling_api::{ApiError, SetSecret};
 use starling_peer::secrets::{Entry, Recipient, SecretId};
 use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::SecretVersion;
+use starling_spec::secrets::BACKUP_SETTINGS;
 
 use crate::order::History;
 use crate::seal::{Value, label};
 use crate::{Sealed, SealingKey, SecretError, Secrets};
 
-/// No job can refer to it, and `secret set` refuses the colon.
-const SETTINGS: &str = "backup:settings";
-
 fn is_settings(id: &SecretId) -> bool {
-    id.project.is_empty() && id.name == SETTINGS
+    id.project.is_empty() && id.name == BACKUP_SETTINGS
 }
 
 /// One version, sealed to the key of the backups. Stored data depends on its fields.
@@ -42,7 +40,7 @@ pub struct SecretsForBackup {
 
 impl Secrets {
     pub async fn backup_settings(&self) -> Result<Option<Value>, ApiError> {
-        self.latest_value("", SETTINGS).await
+        self.latest_value("", BACKUP_SETTINGS).await
     }
 
     /// The settings if this node is one of their holders. It calls no other node.
@@ -64,7 +62,7 @@ impl Secrets {
 
     pub async fn store_backup_settings(&self, settings: Vec<u8>) -> Result<(), ApiError> {
         let request = SetSecret {
-            name: SETTINGS.to_owned(),
+            name: BACKUP_SETTINGS.to_owned(),
             project: String::new(),
             base64: String::new(),
             from_file: false,

@@ -1,10 +1,12 @@
-//! The secrets that the daemon uses for a project: the credentials of registries and of a git repository.
+//! The secrets that the daemon uses for a project: the credentials of registries and of a git repository, and the values
+//! that its commits lack.
 
 use futures::future::BoxFuture;
 use starling_api::{ApiError, codes};
 use starling_engine::Engine;
 use starling_exec::{Login, Logins};
-use starling_spec::secrets::registry_secret;
+use starling_peer::secrets::SecretId;
+use starling_spec::secrets::{is_name, registry_secret};
 use starling_types::ids::JobId;
 
 use crate::order::History;
@@ -28,6 +30,31 @@ impl Secrets {
             Some(entry) => self.read_value(&survey, entry).await.map(Some),
             None => Ok(None),
         }
+    }
+
+    /// The latest version that a user has stored of each secret that a project's jobs can use, by name. Only for admins.
+    pub async fn user_versions(&self, project: &str) -> Result<Vec<SecretId>, ApiError> {
+        let survey = self.survey(Some(project)).await?;
+        let histories = History::each(survey.entries.values());
+        let latest = histories
+            .iter()
+            .filter_map(|history| history.live().rfind(|entry| !entry.from_file));
+        let ids = latest.map(|entry| entry.id.clone());
+        Ok(ids
+            .filter(|id| id.project == project && is_name(&id.name))
+            .collect())
+    }
+
+    /// The values of versions of a project's secrets. Only for admins.
+    pub async fn values_of(&self, project: &str, ids: &[SecretId]) -> Result<Vec<Value>, ApiError> {
+        let survey = self.survey(Some(project)).await?;
+        let mut values = Vec::new();
+        for id in ids {
+            let entry = survey.entries.get(id);
+            let entry = entry.ok_or_else(|| ApiError::not_found("secret", &id.to_string()))?;
+            values.push(self.read_value(&survey, entry).await?);
+        }
+        Ok(values)
     }
 
     /// A project's credentials for an image. A worker gets them only for a job that is placed on it.

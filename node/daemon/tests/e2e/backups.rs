@@ -1,5 +1,7 @@
 //! Backups with the real restic, and restores into new clusters.
 
+mod restores;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -20,12 +22,10 @@ fn text(path: &Path) -> &str {
 
 /// Sets backups up through the first node, and returns the path of the key file.
 pub(crate) async fn init(world: &World, dir: &Path, arguments: &[&str]) -> String {
-    let key = world
-        .cli(0, &[&["backup", "init", YEARLY], arguments].concat())
-        .await
-        .ok();
-    fs::write(dir.join("backup.key"), key).unwrap();
-    text(&dir.join("backup.key")).to_owned()
+    let key = text(&dir.join("backup.key")).to_owned();
+    let line = ["backup", "init", YEARLY, "--output", &key];
+    world.cli(0, &[&line, arguments].concat()).await.ok();
+    key
 }
 
 /// Creates a volume with one file.
@@ -230,6 +230,8 @@ command = ["true"]
     assert_consistent(&volume(&new).unwrap());
     assert!(fs::read(volume(&new).unwrap().join("m")).unwrap() == big);
     assert_eq!(notes(&new, 1, "own"), own);
+    assert!(has_problem(&new, 1, "paused the schedules of shop/report").await);
+    new.cli(1, &["start", "shop/report"]).await.ok();
     let plan = new.cli(1, &["plan", "-f", text(&file)]).await.ok();
     assert!(plan.contains("nothing to do"), "{plan}");
     assert_eq!(
@@ -412,10 +414,7 @@ async fn the_loss_of_the_settings_is_reported_but_their_removal_is_not() {
         .await
         .ok();
     assert!(!has_problem(&world, other, "backups have").await);
-    world
-        .cli(other, &["secret", "rm", "backup:settings"])
-        .await
-        .ok();
+    world.cli(other, &["backup", "stop"]).await.ok();
     assert!(!has_problem(&world, other, "backups have").await);
     assert!(
         world
@@ -507,7 +506,7 @@ async fn a_restore_replaces_nothing_without_force_or_from_a_damaged_repository()
 
     fs::write(&pack, sound).unwrap();
     world.cli(0, &["backup", "verify"]).await.ok();
-    assert!(!has_problem(&world, 0, "backup").await);
+    assert!(!has_problem(&world, 0, "backups").await);
     world.cli(0, &["restore", &key, "--force"]).await.ok();
     assert!(notes(&world, 0, "shop-db") == first);
     world.end().await;

@@ -463,3 +463,20 @@ async fn a_plan_shows_changed_update_settings_and_they_apply_without_a_restart()
     assert_eq!(processes_are(&world, &["web-1"]).await, 1);
     world.end().await;
 }
+
+#[tokio::test]
+async fn a_restart_does_not_promote_a_canary() {
+    let world = World::of(1).await;
+    for version in [1, 2] {
+        let text = service(&world, "web", version, "count = 2")
+            .replace("watch = '100ms'", "watch = '100ms', canary = 1");
+        world
+            .cli(0, &["apply", "-f", &write(&world, &text)])
+            .await
+            .ok();
+    }
+    let error = world.cli(0, &["restart", "home/web"]).await.fails(1);
+    assert!(error.contains("starling promote"), "{error}");
+    processes_are(&world, &["web-1", "web-1", "web-2"]).await;
+    world.end().await;
+}

@@ -1,6 +1,6 @@
 //! Labels, staged updates, followed repositories and upgrades.
 
-mod follow;
+pub(crate) mod follow;
 pub(crate) mod upgrade;
 
 use starling_api::UpdateState;

@@ -71,9 +71,9 @@ impl Members<'_> {
                     "upgrade all nodes, then run `starling trust enable` and `starling trust lock`";
                 return Err(impossible("the cluster has no membership log", remedy));
             }
-            TrustChange::CreateRecoveryKey {} => {
-                if signer.is_none() && before.roster.recovery_key().is_some() {
-                    let remedy = "pass the current key with --recovery-key to replace it";
+            TrustChange::CreateRecoveryKey { replace_lost } => {
+                if signer.is_none() && !replace_lost && before.roster.recovery_key().is_some() {
+                    let remedy = "pass the current key with --recovery-key to replace it, or --replace-lost if you no longer have it";
                     return Err(impossible("the cluster already has a recovery key", remedy));
                 }
                 let seed = random_seed()?;
@@ -270,7 +270,9 @@ fn recovery_signer(
 ) -> Result<Ed25519, ApiError> {
     if !matches!(
         change,
-        TrustChange::Expel { .. } | TrustChange::Grant { .. } | TrustChange::CreateRecoveryKey {}
+        TrustChange::Expel { .. }
+            | TrustChange::Grant { .. }
+            | TrustChange::CreateRecoveryKey { .. }
     ) {
         let problem = "the recovery key can only expel a node, change its role or replace itself";
         return Err(impossible(
@@ -279,10 +281,10 @@ fn recovery_signer(
         ));
     }
     let seed = recovery_seed(text);
-    let seed = seed.filter(|seed| state.roster.recovery_key() == Some(public_key(seed)));
+    let seed = seed.filter(|seed| state.roster.recovery_keys().contains(&public_key(seed)));
     seed.map(|seed| Ed25519::from_seed(&seed)).ok_or_else(|| {
         ApiError::new(codes::FORBIDDEN, "this is not the cluster's recovery key")
-            .with_remedy("use the whole line that `starling recovery-key` printed last")
+            .with_remedy("use the whole line that `starling recovery-key` wrote last; if that replaced a lost key, somebody may have used the lost one since")
     })
 }
 

@@ -109,7 +109,11 @@ pub fn history(engine: &Engine, project: &str) -> Result<Vec<RevisionView>, ApiE
                 .collect::<SortedSet<_>>(),
         );
         before = services;
-        let (result, reason) = match table.verdict(revision) {
+        let poll = revision.poll.clone().unwrap_or_default();
+        let verdict = poll
+            .failure
+            .map_or_else(|| table.verdict(revision), Verdict::Failed);
+        let (result, reason) = match verdict {
             Verdict::Applied if number == latest => {
                 (DeclaredState::Applied, later_changes(engine, revision))
             }
@@ -127,6 +131,7 @@ pub fn history(engine: &Engine, project: &str) -> Result<Vec<RevisionView>, ApiE
             restores: revision.restores,
             changed,
             commit: revision.commit.clone(),
+            warnings: poll.warnings,
         }
     });
     Ok(views.collect())

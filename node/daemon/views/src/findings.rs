@@ -103,20 +103,27 @@ fn unsigned(engine: &Engine, job: &Job) -> Option<String> {
 }
 
 impl NodeFindings {
-    /// The problems of the volumes that have neither a recent copy nor a backup.
-    pub fn unprotected_volumes(&self, has_backups: bool) -> impl Iterator<Item = Problem> {
-        let volumes = self.uncopied.iter();
-        let volumes = volumes.filter(move |it| !has_backups || it.is_without_backup);
-        volumes.map(|Uncopied { volume, cause, .. }| {
+    /// The problems of the volumes that have neither a recent copy nor a backup. `is_backed_up` returns `None` unless
+    /// backups are set up.
+    pub fn unprotected_volumes(&self, is_backed_up: &dyn Fn(&str) -> Option<bool>) -> Vec<Problem> {
+        let problems = self.uncopied.iter().filter_map(|uncopied| {
+            let Uncopied { volume, cause, .. } = uncopied;
+            let remedy = match is_backed_up(volume) {
+                _ if uncopied.is_without_backup => "remove `backup=false`",
+                Some(true) => return None,
+                Some(false) => "run `starling backup now`",
+                None => "run `starling backup init`",
+            };
             let text = format!(
                 "volume {volume} has neither a recent copy nor a backup: {cause}; \
-                 run `starling backup init`, or set `copies` on the volume, to 0 if its data may be lost"
+                 {remedy}, or set `copies` on the volume, to 0 if its data may be lost"
             );
-            Problem {
+            Some(Problem {
                 volume: Some(volume.clone()),
                 ..Problem::new(HealthLevel::Warning, text)
-            }
-        })
+            })
+        });
+        problems.collect()
     }
 
     pub fn of(engine: &Engine, with_declared: bool) -> Self {

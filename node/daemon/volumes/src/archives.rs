@@ -442,8 +442,15 @@ impl VolumeTransfers {
                 replaced = replace => replaced?,
                 () = renew => {}
             }
-            if plan.is_home {
-                handle.execute(Command::AdoptVolume(volume.clone())).await?;
+            let name = volume.clone();
+            let is_home = move |engine: &Engine| {
+                let me = Some(engine.gossip().me());
+                engine
+                    .volumes()
+                    .any(|it| it.volume == name && it.node == me)
+            };
+            if plan.is_home || handle.read(is_home).await? {
+                handle.execute(Command::AdoptImport(volume.clone())).await?;
             }
             Ok(())
         };

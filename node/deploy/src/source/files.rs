@@ -3,13 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use starling_jobfile::compose::{self, Asked};
+use starling_jobfile::kube::kustomization::FILES as KUSTOMIZATION_FILES;
 use starling_jobfile::text_file;
 
 use super::{Draft, Input, Source, is_yaml};
 use crate::DeployError;
 
 /// The files that are read if none is specified.
-const COMPOSE_FILES: [&str; 4] = [
+pub(super) const COMPOSE_FILES: [&str; 4] = [
     "compose.yaml",
     "compose.yml",
     "docker-compose.yaml",
@@ -17,15 +18,14 @@ const COMPOSE_FILES: [&str; 4] = [
 ];
 const JOB_FILES: [&str; 3] = ["starling.toml", "job.toml", "jobs.toml"];
 /// The first of these is merged over a default Compose file.
-const OVERRIDE_FILES: [&str; 4] = [
+pub(super) const OVERRIDE_FILES: [&str; 4] = [
     "compose.override.yml",
     "compose.override.yaml",
     "docker-compose.override.yml",
     "docker-compose.override.yaml",
 ];
-const KUSTOMIZATION_FILES: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 /// Extensions of the files that are read from a directory.
-const EXTENSIONS: [&str; 4] = ["yaml", "yml", "json", "toml"];
+pub(super) const EXTENSIONS: [&str; 4] = ["yaml", "yml", "json", "toml"];
 /// Maximum length of all files of a command, in bytes.
 const MAX_TEXT: usize = 16 << 20;
 /// The path that stands for standard input.
@@ -234,7 +234,7 @@ fn list(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(entries)
 }
 
-fn existing(directory: &Path, names: &[&str]) -> Vec<PathBuf> {
+pub(super) fn existing(directory: &Path, names: &[&str]) -> Vec<PathBuf> {
     let paths = names.iter().map(|name| directory.join(name));
     paths.filter(|path| path.is_file()).collect()
 }

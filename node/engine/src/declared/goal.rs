@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use starling_wire::declared::{
-    Failure, Name, Orphan, Phase, Register, Revision, Service, Transition, Verdict,
+    Failure, Name, Orphan, Phase, Register, Revision, Service, Transition, Verb, Verdict,
 };
 use starling_wire::{JobId, JobSpec, StaticHash};
 
@@ -39,6 +39,11 @@ impl Declarations {
     pub(crate) fn switch(&self, service: &Service) -> Register<bool> {
         self.project(&service.name.0)
             .map_or(service.run, |it| it.down.max(service.run))
+    }
+
+    /// The command that has last started or stopped a service.
+    pub fn last_switch(&self, service: &Service) -> Verb {
+        self.switch(service).verb
     }
 
     pub fn should_run(&self, service: &Service) -> bool {

@@ -63,6 +63,7 @@ impl Row for Entry {
                     .chain(&b.current)
                     .max_by_key(|it| (rank(it), *it))
                     .cloned(),
+                restore: a.restore.as_ref().max(b.restore.as_ref()).cloned(),
             })),
             (Self::Revision(a), Self::Revision(b)) => Self::Revision(Arc::clone(a.max(b))),
             (Self::Follow(a), Self::Follow(b)) => Self::Follow(Arc::clone(a.max(b))),

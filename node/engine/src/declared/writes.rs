@@ -4,19 +4,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use starling_sorted::SortedMap;
+use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::declared::{
-    Entry, Follow, Name, Project, Register, Repository, Revision, Service, Stamp, Verb, Verdict,
+    Entry, Follow, Name, PollRecord, Project, Register, Repository, RestoreMark, Revision, Service,
+    Stamp, Verb, Verdict,
 };
+use starling_wire::secrets::MAX_SECRETS;
 use starling_wire::{Digest, JobSpec, NodeId, SpecError, Time};
 
-use super::{Declarations, definition_row, last_command, name_of};
+use super::{Declarations, Restoration, definition_row, last_command, name_of};
 use crate::table::Row;
 
 /// Maximum number of running services and schedules in a project. A revision must fit into one frame.
 const MAX_SERVICES: usize = 2_000;
 /// Number of projects that keep their definitions and revisions while they are down.
 const MAX_DOWN: usize = 256;
+/// Maximum total length of the warnings of a revision, in bytes.
+const MAX_WARNINGS: usize = 4_096;
+/// Maximum length of one warning, in bytes.
+const MAX_WARNING: usize = 512;
+/// Number of different steps by which nodes advance a stamp, in microseconds.
+const STEPS: u64 = 251;
+/// The step of a command whose clock is behind the last stamp. It exceeds those of many automatic writes, so that the
+/// command still outranks the ones that its node has missed.
+const LOGICAL_STEP: Duration = Duration::from_millis(5);
 
 /// A command that changes declarations. Any admin accepts it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +55,32 @@ pub struct Apply {
     pub prunes: bool,
     /// Without it, the change is not recorded as a revision.
     pub provenance: Option<Provenance>,
+    #[serde(default, skip_serializing_if = "Origin::is_user")]
+    pub origin: Origin,
+}
+
+/// The cause of an [`Apply`], which decides its rank among concurrent commands.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Origin {
+    #[default]
+    User,
+    Restore(Box<Restoration>),
+    /// A commit of the followed repository.
+    Poll,
+    /// A scheduled pull of newer images.
+    Pull,
+    /// The undoing of a poll that came after the end of its `follow`.
+    Correction,
+}
+
+impl Origin {
+    const fn is_user(&self) -> bool {
+        matches!(self, Self::User)
+    }
+
+    const fn is_automatic(&self) -> bool {
+        matches!(self, Self::Poll | Self::Pull | Self::Correction)
+    }
 }
 
 /// The origin of a revision.
@@ -56,6 +93,8 @@ pub struct Provenance {
     /// The commit of a followed repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub poll: Option<Box<PollRecord>>,
 }
 
 /// New values for some registers of a service.
@@ -72,6 +111,14 @@ impl Edit {
         Self {
             verb: Verb::Stop,
             run: Some(false),
+            ..Self::default()
+        }
+    }
+
+    pub fn start() -> Self {
+        Self {
+            verb: Verb::Start,
+            run: Some(true),
             ..Self::default()
         }
     }
@@ -93,41 +140,80 @@ impl Edit {
     }
 }
 
+/// Shortens warnings so that their revision fits into a frame.
+fn limit_warnings(warnings: &mut Vec<String>) {
+    let (total, mut space) = (warnings.len(), MAX_WARNINGS);
+    warnings.retain_mut(|text| {
+        text.truncate(text.floor_char_boundary(MAX_WARNING));
+        space = space.saturating_sub(text.len() + 1);
+        space > 0
+    });
+    if warnings.len() < total {
+        warnings.push(format!("and {} more", total - warnings.len()));
+    }
+}
+
 /// Collects the rows of one command.
 pub(crate) struct Writer<'a> {
     table: &'a Declarations,
     pub(crate) stamp: Stamp,
+    /// The latest stamp of its automatic writes, which their revision must not precede.
+    last_automatic: Time,
     pub(crate) rows: Vec<Entry>,
+}
+
+fn overwrite<T>(before: &Register<T>, stamp: Stamp, verb: Verb, value: T) -> Register<T> {
+    let replaces = if before.stamp.node == stamp.node {
+        before.replaces
+    } else {
+        before.stamp.at
+    };
+    Register {
+        stamp,
+        value,
+        verb,
+        replaces,
+    }
 }
 
 impl<'a> Writer<'a> {
     pub(crate) fn new(table: &'a Declarations, project: &str, node: NodeId, date: Time) -> Self {
-        let at = date.max(table.last_stamp(project) + Duration::from_micros(1));
+        let last = table.last_stamp(project);
+        let at = if date > last {
+            date
+        } else {
+            last + LOGICAL_STEP
+        };
         Self {
             table,
             stamp: Stamp {
                 at,
                 node: Some(node),
             },
+            last_automatic: Time::ZERO,
             rows: Vec::new(),
         }
     }
 
-    fn register<T>(&self, before: &Register<T>, verb: Verb, value: T) -> Register<T> {
-        let replaces = if before.stamp.node == self.stamp.node {
-            before.replaces
-        } else {
-            before.stamp.at
-        };
-        Register {
-            stamp: self.stamp,
-            value,
-            verb,
-            replaces,
+    /// The stamp of an automatic write: just after the service's last known command, whatever the time is. So it loses
+    /// to each command of a user that this node has missed.
+    fn automatic_stamp(&self, name: &Name) -> Stamp {
+        let table = self.table;
+        let known = [
+            table.service(name).map(|service| last_command(service)),
+            table.follow(&name.0).map(|follow| follow.stamp.at),
+            table.project(&name.0).map(|project| project.down.stamp.at),
+        ];
+        let last = known.into_iter().flatten().max().unwrap_or_default();
+        // The versions that both sides of a partition create should differ.
+        let step = self.stamp.node.map_or(0, |node| node.head() % STEPS);
+        Stamp {
+            at: last + Duration::from_micros(1 + step),
+            ..self.stamp
         }
     }
 
-    pub(crate) fn edit(&mut self, name: &Name, edit: Edit) -> Arc<Service> {
+    fn edited(&mut self, name: &Name, edit: Edit, stamp: Stamp) -> Service {
         let mut service = self
             .table
             .service(name)
@@ -136,32 +222,95 @@ impl<'a> Writer<'a> {
         service.name.clone_from(name);
         if let Some(spec) = edit.definition {
             let (hash, row) = definition_row(spec.into());
-            service.definition = self.register(&service.definition, edit.verb, hash);
+            service.definition = overwrite(&service.definition, stamp, edit.verb, hash);
             self.rows.push(row);
         }
         if let Some(count) = edit.count {
-            service.count = self.register(&service.count, edit.verb, count);
+            service.count = overwrite(&service.count, stamp, edit.verb, count);
         }
         if let Some(run) = edit.run {
-            service.run = self.register(&self.table.switch(&service), edit.verb, run);
+            service.run = overwrite(&self.table.switch(&service), stamp, edit.verb, run);
         }
+        service
+    }
+
+    pub(crate) fn edit(&mut self, name: &Name, edit: Edit) {
+        let service = self.edited(name, edit, self.stamp);
+        self.rows.push(Entry::Service(Arc::new(service)));
+    }
+
+    /// Writes one service of an [`Apply`].
+    fn declare(&mut self, name: &Name, mut edit: Edit, origin: &Origin) -> Arc<Service> {
+        let mut stamp = self.stamp;
+        if origin.is_automatic() {
+            stamp = self.automatic_stamp(name);
+            self.last_automatic = self.last_automatic.max(stamp.at);
+            let known = self.table.service(name);
+            let is_held = known.is_some_and(|it| self.table.restore_mark(it).is_some());
+            if *origin == Origin::Pull || (is_held && edit.run == Some(true)) {
+                edit.run = None;
+            }
+        }
+        let mut mark = None;
+        if let Origin::Restore(restore) = origin
+            && let Some(state) = restore.stopped.get(&name.1)
+        {
+            edit.run = Some(false);
+            mark = Some(RestoreMark {
+                stamp,
+                backup: restore.backup.clone(),
+                state: state.clone(),
+            });
+        }
+        let mut service = self.edited(name, edit, stamp);
+        service.restore = mark.or(service.restore);
         let service = Arc::new(service);
         self.rows.push(Entry::Service(Arc::clone(&service)));
         service
     }
 
+    /// Fails if a later command, or a restore in progress, rules the change out.
+    fn check_rank(&self, apply: &Apply) -> Result<(), SpecError> {
+        let (table, project) = (self.table, &apply.project);
+        match &apply.origin {
+            Origin::Restore(restore) => {
+                let down = table.project(project).map(|it| it.down.stamp.at);
+                if down > Some(restore.began) {
+                    let problem = format!("project {project} was taken down during the restore");
+                    return Err(SpecError::new("project", problem, "repeat the restore"));
+                }
+                Ok(())
+            }
+            Origin::Poll if table.follow(project).is_none() => Err(SpecError::new(
+                "commit",
+                format!("project {project} follows no repository"),
+                "omit it",
+            )),
+            // A migration or a new service could also use the volumes.
+            _ => table
+                .services(Some(project))
+                .try_for_each(|service| table.check_not_restoring(&service.name)),
+        }
+    }
+
     pub(crate) fn apply(&mut self, apply: Apply) -> Result<(), SpecError> {
         let (table, project) = (self.table, &*apply.project);
         table.check_space(3 * apply.jobs.len())?;
+        self.check_rank(&apply)?;
         let restores = apply.provenance.as_ref().and_then(|it| it.restores);
         let verb = restores.map_or(Verb::Apply, |_| Verb::Rollback);
         let restored = table
             .revisions(project)
             .filter(|it| Some(it.0) == restores)
             .flat_map(|it| &it.1.services);
-        let counts: SortedMap<_, _> = restored
+        let mut counts: SortedMap<_, _> = restored
             .filter_map(|it| Some((&table.definition(it.0)?.name, it.1)))
             .collect();
+        let mut stopped = SortedSet::from_iter(&apply.stopped);
+        if let Origin::Restore(restore) = &apply.origin {
+            counts.extend(restore.counts.iter().map(|(name, count)| (name, *count)));
+            stopped.extend(restore.stopped.keys());
+        }
         let mut running = SortedMap::new();
         for spec in &apply.jobs {
             let is_unchanged = restores.is_some() || apply.unchanged.contains(&spec.name);
@@ -178,24 +327,23 @@ impl<'a> Writer<'a> {
                 run: Some(true),
                 ..Edit::define(verb, spec)
             };
-            running.insert(
-                &spec.name,
-                (self.edit(&name_of(spec), edit).definition.value, count),
-            );
+            let service = self.declare(&name_of(spec), edit, &apply.origin);
+            if service.run.value {
+                running.insert(&spec.name, (service.definition.value, count));
+            }
         }
+        let listed = SortedSet::from_iter(apply.jobs.iter().map(|spec| &spec.name));
         for service in table.services(Some(project)) {
             let name = &service.name.1;
-            if running.contains_key(name) {
+            if listed.contains(name) {
                 continue;
             }
-            if apply.prunes || apply.stopped.contains(name) {
-                self.edit(
-                    &service.name,
-                    Edit {
-                        verb,
-                        ..Edit::stop()
-                    },
-                );
+            if apply.prunes || stopped.contains(name) {
+                let stop = Edit {
+                    verb,
+                    ..Edit::stop()
+                };
+                self.declare(&service.name, stop, &apply.origin);
             } else if let Some(goal) = table.goal(service).filter(|it| it.runs) {
                 running.insert(name, (goal.hash, goal.count));
             }
@@ -215,23 +363,39 @@ impl<'a> Writer<'a> {
             source,
             restores,
             commit,
+            poll,
         }) = apply.provenance
         else {
             return Ok(());
         };
+        let mut poll = poll.map(|poll| *poll);
+        if let Some(poll) = &mut poll {
+            limit_warnings(&mut poll.warnings);
+            poll.defined.truncate(MAX_SERVICES + MAX_SECRETS);
+            poll.secrets.truncate(MAX_SECRETS);
+            for text in poll.failure.iter_mut().chain([&mut poll.inputs]) {
+                text.truncate(text.floor_char_boundary(MAX_WARNING));
+            }
+        }
         let services: Vec<_> = running.into_values().collect();
         let last = table.revisions(project).last();
+        // The first poll of each `follow` command leaves a revision, by which a late one is recognised.
+        let followed = table.last_follow(project).map(|follow| follow.stamp);
         // A script that applies the same file regularly must not displace the history.
         if last.is_some_and(|(_, it)| {
             (it.source, &it.services) == (source, &services)
-                && it.commit.is_some() >= commit.is_some()
+                && (commit.is_none()
+                    || (it.commit.is_some() && it.poll == poll && followed < Some(it.stamp)))
                 && it.verdict <= Verdict::Applied
         }) {
             return Ok(());
         }
         self.rows.push(Entry::Revision(Arc::new(Revision {
             project: project.to_owned(),
-            stamp: self.stamp,
+            stamp: Stamp {
+                at: self.stamp.at.max(self.last_automatic),
+                ..self.stamp
+            },
             verdict: Verdict::Open,
             number: last.map_or(1, |it| it.0.saturating_add(1)),
             author,
@@ -239,6 +403,7 @@ impl<'a> Writer<'a> {
             restores,
             services,
             commit,
+            poll,
         })));
         Ok(())
     }

@@ -97,6 +97,7 @@ impl Engine {
                 self.volume_manager(now, fx).vacate_volume(volume, span)
             }
             Command::AdoptVolume(volume) => self.volume_manager(now, fx).adopt_volume(&volume),
+            Command::AdoptImport(volume) => self.volume_manager(now, fx).adopt_import(&volume),
             Command::PromoteVolume { volume, older } => Err(self
                 .volume_manager(now, fx)
                 .promote_volume(request, volume, older)

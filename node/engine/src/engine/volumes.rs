@@ -38,8 +38,10 @@ pub struct VolumeStatus {
     pub is_overdue: bool,
     /// Why it has no recent copy, if it has no policy either and the user has not declined the default copy.
     pub risk: Option<String>,
-    /// Whether a job excludes it from backups.
+    /// Whether a job excludes it from backups, or its last job did.
     pub is_without_backup: bool,
+    /// Whether a check has found it on disk. A volume whose first task has yet to start has no data.
+    pub has_existed: bool,
     /// Why the last copy, restore or move failed.
     pub error: Option<String>,
     /// Why no task can use it.
@@ -168,9 +170,12 @@ impl Engine {
                 is_overdue: group.is_some() && !is_default && volume.is_overdue,
                 // Many images declare a volume that their jobs never write to.
                 risk: risk.filter(|_| is_default && (volume.has_data() || !is_anonymous(name))),
-                is_without_backup: usages
-                    .flat_map(|it| &it.without_backup)
-                    .any(|it| it == name),
+                is_without_backup: volume.record.is_without_backup
+                    || usages
+                        .flat_map(|it| &it.without_backup)
+                        .any(|it| it == name),
+                has_existed: volume.record.must_exist
+                    || volume.record.seen.iter().flatten().any(|seen| seen.exists),
                 error,
                 unavailable: self.volumes.unavailable(name),
             }

@@ -190,7 +190,9 @@ impl Engine {
             Command::RemoveNode { .. } => ("remove nodes", None),
             Command::ForgetVolume(_) => ("forget volumes", None),
             Command::ForgetClass(_) => ("forget classes", None),
-            Command::AdoptVolume(name) if !self.volumes.is_open_to(name, me) => {
+            Command::AdoptVolume(name) | Command::AdoptImport(name)
+                if !self.volumes.is_open_to(name, me) =>
+            {
                 remedy = "run `starling volume forget` on an admin node first";
                 ("adopt a volume of which it has no copy", None)
             }

@@ -241,6 +241,7 @@ impl Owner {
 
     /// Checks all services, because failures and changes of owners mark none as due.
     pub(super) fn sweep(&mut self, ctx: &mut Ctx<'_>) {
+        self.correct_late_polls(ctx);
         let state = &mut self.reconciler;
         state.has_new_contacts |= state
             .contacts

@@ -27,6 +27,9 @@ pub(crate) struct Record {
     /// The last task belonged to a job that names its node.
     #[serde(rename = "n")]
     pub(crate) pinned: bool,
+    /// The job of the last task excluded the volume from backups.
+    #[serde(rename = "k", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_without_backup: bool,
     /// Date since which writes may be missing from the copies.
     #[serde(rename = "w")]
     pub(crate) written: Time,

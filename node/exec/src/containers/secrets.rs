@@ -1,10 +1,11 @@
-//! Variables whose values are secret. The launch of a group is saved on disk, so it holds only the path of each value,
-//! which is read when the container is created.
+//! Variables and words whose values are secret. The launch of a group is saved on disk, so it holds only the path of each
+//! value, which is read when the container is created.
 
-use std::borrow::Cow;
 use std::path::Path;
 
 use starling_runner::Launch;
+use starling_wire::Container;
+use starling_wire::secrets::SEALED_WORD;
 
 /// Starts the key of such a variable. The name of an ordinary one cannot contain it.
 const MARK: char = '=';
@@ -14,17 +15,31 @@ pub fn secret_variable(name: &str, file: &Path) -> (String, String) {
     (format!("{MARK}{name}"), file.display().to_string())
 }
 
-/// Replaces those entries by the variables. The error is a message for users.
-pub(super) fn resolve(launch: &Launch) -> Result<Cow<'_, Launch>, String> {
-    let mut resolved = Cow::Borrowed(launch);
+/// Replaces those entries by the variables, and the sealed words by their values. The error is a message for users.
+pub(super) fn resolve(launch: &Launch, container: &mut Container) -> Result<Launch, String> {
+    let mut resolved = launch.clone();
     for (key, file) in &launch.env {
-        if let Some(name) = key.strip_prefix(MARK) {
-            let value = std::fs::read_to_string(file).map_err(|error| {
-                format!("cannot read the secret of the variable {name}: {error}")
-            })?;
-            let env = &mut resolved.to_mut().env;
-            env.remove(key);
-            env.entry(name.to_owned()).or_insert(value);
+        let Some(name) = key.strip_prefix(MARK) else {
+            continue;
+        };
+        let value = std::fs::read_to_string(file)
+            .map_err(|error| format!("cannot read the secret of the variable {name}: {error}"))?;
+        resolved.env.remove(key);
+        if !name.starts_with(SEALED_WORD) {
+            resolved.env.entry(name.to_owned()).or_insert(value);
+            continue;
+        }
+        let words = (resolved.command.iter_mut())
+            .chain(container.entrypoint.iter_mut().flatten())
+            .chain(
+                container
+                    .health
+                    .iter_mut()
+                    .flat_map(|check| &mut check.test),
+            )
+            .chain(container.runtime.labels.values_mut());
+        for word in words.filter(|word| *word == name) {
+            word.clone_from(&value);
         }
     }
     Ok(resolved)

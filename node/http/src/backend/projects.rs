@@ -23,7 +23,9 @@ pub struct ProjectChange {
     pub merges: Option<u64>,
     /// The revision from which the jobs are. They have their images already.
     pub restores: Option<u32>,
+    /// The commit, if a poll makes the change.
     pub commit: Option<String>,
+    pub poll: Option<starling_api::CommitNotes>,
 }
 
 /// A deployment whose jobs have passed the checks of validity and permissions.

@@ -62,7 +62,8 @@ export function projectView(name, query) {
     card("Revisions", null, table(revisions?.toReversed(), {
       Revision: ({ revision }) => link(href(`project/${name}`, { sort: query.sort, revision }), `Revision ${revision}`, { "aria-current": revision === chosen && "true" }),
       State: ({ result }) => badge(RESULT_LEVELS[result] ?? "idle", result),
-      Details: (it) => join([it.restores && `rollback to revision ${it.restores}`, it.commit && `commit ${it.commit.slice(0, 12)}`, it.reason], "; "),
+      Details: (it) => join([it.restores && `rollback to revision ${it.restores}`, it.commit && `commit ${it.commit.slice(0, 12)}`, it.reason,
+        ...(it.warnings ?? []).map((text) => `warning: ${text}`)], "; "),
       Changed: ({ changed }) => join(changed) || "nothing",
       By: ({ author }) => author,
       Time: (it) => since(it.at_ms),

@@ -75,6 +75,7 @@ pub(super) async fn checked_change(
         project,
         jobs,
         commit: request.commit,
+        poll: request.poll,
         keep_images: request.keep_images,
         stop: request.stop,
         prune: request.prune,
@@ -127,6 +128,7 @@ async fn declare(
     if let Some(packed) = packed {
         let stored = blocking(app.backend.store(), move |store| {
             packed.keep_in(&store)?;
+            store.flush(packed.name())?;
             Ok(packed.name())
         });
         // A full content store must not prevent the change that frees it.

@@ -50,7 +50,7 @@ pub(crate) async fn change(
     let problem = "join tokens and recovery keys are issued only over the Unix socket";
     match change {
         TrustChange::IssueToken { .. } => require_unix_socket(via, problem, "token")?,
-        TrustChange::CreateRecoveryKey {} => require_unix_socket(via, problem, "recovery-key")?,
+        TrustChange::CreateRecoveryKey { .. } => require_unix_socket(via, problem, "recovery-key")?,
         _ => {}
     }
     Ok(Json(app.backend.change_trust(change, None).await?))

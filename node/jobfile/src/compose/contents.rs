@@ -1,5 +1,7 @@
 //! Configs and secrets: files that are delivered to every node that runs a service.
 
+use std::path::Path;
+
 use starling_api::{FileEntry, FileRequest, JobRequest};
 
 use super::context::FileContext;
@@ -8,6 +10,7 @@ use super::problems::Problems;
 use super::read::{external, items, scalar};
 use super::yaml::{Fault, Node, Value};
 use crate::budget::FILE;
+use crate::checkout;
 use crate::desired_jobs::{InlineSecret, SecretPlace};
 
 /// Whether a file is a config or a secret.
@@ -61,7 +64,7 @@ fn declared(
             "content" => entry.text = Some(scalar(node)?),
             "environment" => {
                 let name = scalar(node)?;
-                entry.text = file_context.variable(at, &name);
+                entry.text = file_context.inherited(at, &name);
                 if entry.text.is_none() {
                     problems.lack(at, crate::Missing::Variable(name.clone()));
                     file_context.check_unset(at, &name)?;
@@ -158,11 +161,30 @@ pub(super) fn add(
             break;
         }
         let dest = kind.place(target.as_deref().unwrap_or(&source));
-        if kind == Kind::Secret {
-            if let Some(name) = external_name(definition, problems) {
-                job.secrets.push(format!("{name},file={dest},mode={mode}"));
-                continue;
+        if kind == Kind::Secret
+            && let Some(name) = external_name(definition, problems)
+        {
+            job.secrets.push(format!("{name},file={dest},mode={mode}"));
+            continue;
+        }
+        let entry = declared(kind, definition, file_context, problems);
+        let sealing = file_context.sealing.as_ref();
+        if let Some((sealing, path)) = sealing.zip(entry.path.as_ref())
+            && kind == Kind::Secret
+            && checkout::lacks(Path::new(path))
+        {
+            match sealing.secret_file(path, &source) {
+                Ok(()) => job
+                    .secrets
+                    .push(format!("{source},file={dest},mode={mode}")),
+                Err(missing) => problems.lack(node.line, missing),
             }
+            continue;
+        }
+        let is_sealed = sealing
+            .zip(entry.text.as_ref())
+            .is_some_and(|(sealing, text)| sealing.is_secret(text));
+        if kind == Kind::Secret || is_sealed {
             secrets.push(InlineSecret {
                 name: source,
                 step: String::new(),
@@ -175,7 +197,7 @@ pub(super) fn add(
         job.files.push(FileRequest::Long(FileEntry {
             dest: Some(dest),
             mode: Some(mode),
-            ..declared(kind, definition, file_context, problems)
+            ..entry
         }));
     }
     secrets

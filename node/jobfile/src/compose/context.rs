@@ -3,16 +3,18 @@
 //! Each file gets its own range of line numbers. After files are merged, the line of a value therefore still identifies
 //! its file, the directory of its relative paths and its variables.
 
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use super::PROJECT;
+use super::env_file::{self, Format, ReadError};
 use super::merge::one_or_more;
 use super::problems::Problems;
+use super::sealed::Sealing;
 use super::text::Variables;
 use super::yaml::{self, Fault, Node, Value};
-use super::{PROJECT, env_file};
 use crate::budget::{Budget, VALUE};
 use crate::{Missing, needs_client, text_file};
 
@@ -55,6 +57,8 @@ pub(super) struct FileContext<'a> {
     /// `None` for pasted text, which may use neither variables nor files.
     environment: Option<Environment<'a>>,
     pub(super) project: Option<String>,
+    /// Set for the files of a commit.
+    pub(super) sealing: Option<Sealing>,
     files: Vec<File>,
     next_offset: usize,
     pub(super) budget: Budget,
@@ -67,6 +71,7 @@ impl<'a> FileContext<'a> {
         Self {
             environment,
             project: None,
+            sealing: None,
             files: Vec::new(),
             next_offset: 0,
             budget: budget.clone(),
@@ -139,6 +144,15 @@ impl<'a> FileContext<'a> {
         self.budget.take(value.len()).then_some(value)
     }
 
+    /// Like [`Self::variable`], for a value that becomes part of a job as it is.
+    pub(super) fn inherited(&self, line: usize, name: &str) -> Option<String> {
+        let value = self.variable(line, name)?;
+        if let Some(sealing) = &self.sealing {
+            sealing.mark_text(&value, &[(name.to_owned(), value.clone())]);
+        }
+        Some(value)
+    }
+
     /// Fails for pasted text, because `part` needs the client's files or variables.
     fn check_local(&self, line: usize, part: &str, alternative: &str) -> Result<(), Fault> {
         match self.environment {
@@ -179,7 +193,7 @@ impl<'a> FileContext<'a> {
         &self,
         line: usize,
         file: &Path,
-        is_raw: bool,
+        format: Format,
         known: Environment<'_>,
         problems: &mut Problems,
     ) -> Vec<(String, String)> {
@@ -188,17 +202,19 @@ impl<'a> FileContext<'a> {
         }
         let known = |name: &str| self.variable(line, name).or_else(|| known(name));
         let mut variables = Variables::new(&known);
-        let pairs = match is_raw {
-            true => env_file::read_raw(file, &mut variables, &self.budget),
-            false => env_file::read(file, &mut variables, &self.budget),
-        };
+        let pairs = env_file::read(
+            file,
+            format,
+            &mut variables,
+            self.sealing.as_ref(),
+            &self.budget,
+        );
         warn_of_unset(line, &variables, problems);
         for name in variables.unset.union(&variables.omitted) {
             problems.lack(line, Missing::Variable(name.clone()));
         }
-        if !file.exists() && text_file::check_path(file).is_ok() {
-            let path = file.strip_prefix(".").unwrap_or(file);
-            problems.lack(line, Missing::EnvFile(path.display().to_string()));
+        if let Err(ReadError::Missing(missing)) = &pairs {
+            problems.lack(line, missing.clone());
         }
         let located = |problem| Fault::new(line, format!("{}: {problem}", file.display()));
         problems.check(pairs.map_err(located)).unwrap_or_default()
@@ -240,9 +256,21 @@ impl<'a> FileContext<'a> {
 
     /// Substitutes the variables of a string. After an error, it returns the string as it is.
     fn fill(&self, line: usize, text: &str, problems: &mut Problems) -> String {
-        let known = |name: &str| self.variable(line, name);
+        let used = RefCell::new(Vec::new());
+        let known = |name: &str| {
+            let value = self.variable(line, name);
+            match (&self.sealing, &value) {
+                (Some(_), Some(value)) => used.borrow_mut().push((name.to_owned(), value.clone())),
+                (Some(sealing), None) => drop(sealing.unset.borrow_mut().insert(name.to_owned())),
+                (None, _) => {}
+            }
+            value
+        };
         let mut variables = Variables::new(&known);
         let filled = variables.fill(text).map_err(|it| Fault::new(line, it));
+        if let (Some(sealing), Ok(filled)) = (&self.sealing, &filled) {
+            sealing.mark_text(filled, &used.borrow());
+        }
         for name in &variables.unset {
             problems.lack(line, Missing::Variable(name.clone()));
         }

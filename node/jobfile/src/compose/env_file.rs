@@ -1,32 +1,98 @@
 //! Environment files: `.env` next to a Compose file, and the files in `env_file`. Each line is `NAME=VALUE` or `NAME`
 //! alone. A quoted value may span several lines.
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::path::Path;
 
+use super::sealed::Sealing;
 use super::text::Variables;
+use crate::Missing;
 use crate::budget::{Budget, VALUE};
+use crate::checkout::{self, Absence};
 
 /// Characters that a name may have besides letters and digits.
 const IN_NAMES: &str = "_.-[]";
 
-/// Reads a file. References are looked up in `variables`, then in the file's earlier lines.
-pub(super) fn read(
-    file: &Path,
-    variables: &mut Variables<'_>,
-    budget: &Budget,
-) -> Result<Vec<(String, String)>, String> {
-    let text = crate::text_file::read(file).map_err(|error| error.to_string())?;
-    parse(&text, variables, budget)
+type Pairs = Vec<(String, String)>;
+
+#[derive(Clone, Copy)]
+pub(super) enum Format {
+    Dotenv,
+    /// The values are literal.
+    Raw,
 }
 
-/// Reads a file whose values are literal.
-pub(super) fn read_raw(
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    /// A commit lacks the file, and no stored secret stands for it.
+    #[error("it is missing")]
+    Missing(Missing),
+    #[error("{0}")]
+    Invalid(String),
+}
+
+/// Whether an optional file is to be read. One that a commit has only as ciphertext or as a link is not skipped silently.
+pub(super) fn is_present(file: &Path, sealing: Option<&Sealing>) -> bool {
+    match checkout::absence(file) {
+        None if file.exists() => !file.is_dir(),
+        None | Some(Absence::Outside) => sealing.is_some_and(|sealing| sealing.file(file).is_ok()),
+        Some(_) => true,
+    }
+}
+
+/// Reads a file, or the secret that stands for it. References are looked up in `variables`, then in the file's earlier
+/// lines.
+pub(super) fn read(
     file: &Path,
+    format: Format,
     variables: &mut Variables<'_>,
+    sealing: Option<&Sealing>,
     budget: &Budget,
-) -> Result<Vec<(String, String)>, String> {
-    let text = crate::text_file::read(file).map_err(|error| error.to_string())?;
+) -> Result<Pairs, ReadError> {
+    let replacement = sealing.filter(|_| checkout::lacks(file));
+    let text = match replacement {
+        Some(sealing) => sealing.file(file).map_err(ReadError::Missing)?,
+        None => {
+            crate::text_file::read(file).map_err(|error| ReadError::Invalid(error.to_string()))?
+        }
+    };
+    let references = RefCell::new(Vec::new());
+    let value = |name: &str| {
+        let value = (variables.value)(name);
+        references
+            .borrow_mut()
+            .extend(sealing.and_then(|sealing| sealing.secret_value(name, value.as_deref()?)));
+        value
+    };
+    let mut own = Variables::new(&value);
+    let pairs = match format {
+        Format::Dotenv => parse(&text, &mut own, budget),
+        Format::Raw => parse_raw(&text, &mut own, budget),
+    };
+    variables.unset.extend(own.unset);
+    variables.omitted.extend(own.omitted);
+    let pairs = pairs.map_err(|problem| match replacement {
+        // The rest would quote the line.
+        Some(_) => format!(
+            "its stored secret is invalid at {}",
+            problem.split(':').next().unwrap_or_default()
+        ),
+        None => problem,
+    });
+    let pairs = pairs.map_err(ReadError::Invalid)?;
+    if let Some(sealing) = sealing {
+        let references = references.borrow();
+        for (name, value) in &pairs {
+            if replacement.is_some() || references.iter().any(|secret| value.contains(secret)) {
+                sealing.mark_variable(name, value);
+            }
+        }
+    }
+    Ok(pairs)
+}
+
+fn parse_raw(text: &str, variables: &mut Variables<'_>, budget: &Budget) -> Result<Pairs, String> {
     let lines = text
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -34,7 +100,7 @@ pub(super) fn read_raw(
         Some((name, value)) => Some((name.to_owned(), value.to_owned())),
         None => Some((line.to_owned(), variables.inherit(line)?)),
     });
-    budget.admit(&text);
+    budget.admit(text);
     pairs.map(|pair| charged(pair, budget)).collect()
 }
 

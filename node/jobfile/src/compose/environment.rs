@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use starling_sorted::SortedSet;
 
 use super::context::FileContext;
+use super::env_file::{Format, is_present};
 use super::merge::one_or_more;
 use super::problems::Problems;
 use super::read::{self, boolean, pairs, scalar};
@@ -27,7 +28,7 @@ pub(super) fn variables(
     problems: &mut Problems,
 ) -> Merged {
     let inherit = |line, name: &str| {
-        let value = context.variable(line, name);
+        let value = context.inherited(line, name);
         if value.is_none() {
             problems.lack(line, Missing::Variable(name.to_owned()));
             problems.check(context.check_unset(line, name));
@@ -67,13 +68,13 @@ fn with_files(
     let (mut all, mut seen) = (Pairs::new(), SortedSet::new());
     let files = service.get(key).map(one_or_more).unwrap_or_default();
     for node in files.iter().filter(|node| !node.is_empty()) {
-        let (mut path, mut required, mut is_raw) = (None, true, false);
+        let (mut path, mut required, mut format) = (None, true, Format::Dotenv);
         if matches!(node.value, Value::Map(_)) {
             problems.section(node, key, |key, node, _| {
                 match key {
                     "path" => path = Some(scalar(node)?),
                     "required" => required = boolean(node)?,
-                    "format" if scalar(node)? == "raw" => is_raw = true,
+                    "format" if scalar(node)? == "raw" => format = Format::Raw,
                     _ => return Ok(false),
                 }
                 Ok(true)
@@ -88,14 +89,18 @@ fn with_files(
         let alternative = format!("move the values to `{own_key}`");
         let file = context.path(node.line, &path, &format!("`{key}`"), &alternative);
         let file = problems.check(file);
-        if !required && file.as_ref().is_some_and(|file| !file.exists()) {
+        if !required
+            && file
+                .as_ref()
+                .is_some_and(|file| !is_present(file, context.sealing.as_ref()))
+        {
             absent_file.get_or_insert(path);
             continue;
         }
         // As in Compose, a file that is listed twice keeps its first position.
         if let Some(file) = file.filter(|file| seen.insert(file.clone())) {
             let known = |name: &str| own.get(name).or_else(|| all.get(name)).cloned();
-            let pairs = context.variables_in(node.line, &file, is_raw, &known, problems);
+            let pairs = context.variables_in(node.line, &file, format, &known, problems);
             all.extend(pairs);
         }
     }

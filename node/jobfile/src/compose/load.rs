@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use super::VARIABLES;
 use super::context::{FileContext, Scope};
+use super::env_file::{Format, is_present};
 use super::merge::{apply_tags, merged};
 use super::problems::Problems;
 use super::read::{items, map, scalar, texts};
@@ -236,14 +237,17 @@ impl Loader<'_, '_> {
         let directory = directory.as_ref().map(resolve).transpose()?;
         let directory = directory.unwrap_or_else(|| parent(first).to_owned());
         if env_files.is_empty() {
-            env_files.extend(Some(directory.join(VARIABLES)).filter(|file| file.is_file()));
+            env_files.extend(
+                Some(directory.join(VARIABLES))
+                    .filter(|file| is_present(file, self.context.sealing.as_ref())),
+            );
         }
         let mut variables = BTreeMap::new();
         for file in &env_files {
             let known = |name: &str| variables.get(name).cloned();
             let pairs = self
                 .context
-                .variables_in(line, file, false, &known, problems);
+                .variables_in(line, file, Format::Dotenv, &known, problems);
             variables.extend(pairs);
         }
         // The variables of the including file take precedence.

@@ -31,6 +31,7 @@ mod project;
 pub(crate) mod read;
 mod restart;
 pub(crate) mod routers;
+mod sealed;
 mod security;
 mod service;
 mod sizing;
@@ -53,11 +54,13 @@ use crate::validation::MAX_ERRORS;
 use crate::{JobFileError, Missing, MissingValue};
 use context::{Environment, FileContext, Scope};
 pub(crate) use deploy::architecture;
+use env_file::{Format, ReadError, is_present};
 use load::{Loader, Model};
 pub use names::{gathered, place};
 use problems::Problems;
 pub(crate) use read::Warnings;
 use read::scalar;
+use sealed::Sealing;
 use text::Variables;
 pub(crate) use text::words;
 use yaml::Fault;
@@ -84,8 +87,9 @@ pub struct Asked<'a> {
     pub env_files: &'a [PathBuf],
     /// Whether the text comes from another machine, so that no local file or environment variable may be read.
     pub pasted: bool,
-    /// Whether a variable without a value or a default is an error, because no user would read a warning.
-    pub requires_values: bool,
+    /// The secrets of a followed project, which replace the process environment. A variable without a value or a default
+    /// is then an error, because no user would read a warning.
+    pub stored: Option<&'a crate::stored::StoredSecrets>,
     /// The keys and kinds whose differences the user accepts.
     pub ignore: &'a [String],
     pub cluster: Option<&'a crate::cluster_state::ClusterState>,
@@ -99,14 +103,26 @@ fn process_variable(name: &str) -> Option<String> {
 /// directory of the first file. Variables come from the process environment, then from `.env` in that directory. Pasted
 /// text has neither.
 pub fn parse(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJobs, JobFileError> {
-    let environment: Option<Environment<'_>> = (!asked.pasted).then_some(&process_variable);
+    let outer_variable = |name: &str| match asked.stored {
+        Some(stored) => stored.text(name),
+        None => process_variable(name),
+    };
+    let environment: Option<Environment<'_>> = (!asked.pasted).then_some(&outer_variable);
     let directory = load::parent(Path::new(files.first().map_or("", |(name, _)| name)));
     let budget = Budget::default();
+    let sealing = asked.stored.map(|stored| Sealing::new(stored, directory));
     let (variables, mut missing) = match environment {
-        Some(environment) => variables(directory, asked.env_files, environment, &budget)?,
+        Some(environment) => variables(
+            directory,
+            asked.env_files,
+            environment,
+            sealing.as_ref(),
+            &budget,
+        )?,
         None => Default::default(),
     };
     let mut context = FileContext::new(environment, &budget);
+    context.sealing = sealing;
     let (mut desired, problems) = convert(
         files,
         asked,
@@ -121,7 +137,7 @@ pub fn parse(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJobs, Jo
             ));
         }
     }
-    if asked.requires_values {
+    if asked.stored.is_some() {
         let uses = problems.missing.into_iter();
         missing.extend(uses.map(|(line, missing)| MissingValue {
             place: context.place(line),
@@ -135,6 +151,12 @@ pub fn parse(files: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJobs, Jo
         }
     }
     desired.absent_env_files = problems.absent_env_files;
+    let defaults = context
+        .sealing
+        .as_ref()
+        .and_then(Sealing::warning_of_defaults);
+    desired.lacks_variables = defaults.is_some();
+    warnings.extend(defaults);
     let located = |mut faults: Vec<Fault>| {
         faults.order_by_key(|fault| fault.line);
         // Aliases and `extends` can repeat a problem.
@@ -200,8 +222,14 @@ pub fn parse_variables(text: &str) -> Result<Vec<(String, String)>, String> {
 /// Returns the files that `COMPOSE_FILE` lists for a command in `directory`.
 pub fn listed_files(directory: &Path, env_files: &[PathBuf]) -> Vec<PathBuf> {
     // The directory may hold no Compose project, so only `parse` reports errors in `.env`.
-    let (variables, _) =
-        variables(directory, env_files, &process_variable, &Budget::default()).unwrap_or_default();
+    let (variables, _) = variables(
+        directory,
+        env_files,
+        &process_variable,
+        None,
+        &Budget::default(),
+    )
+    .unwrap_or_default();
     let variable = |name: &str| {
         let value = process_variable(name).or_else(|| variables.get(name).cloned());
         value.filter(|value| !value.is_empty())
@@ -220,6 +248,7 @@ fn variables(
     directory: &Path,
     env_files: &[PathBuf],
     environment: Environment<'_>,
+    sealing: Option<&Sealing>,
     budget: &Budget,
 ) -> Result<(BTreeMap<String, String>, Vec<MissingValue>), JobFileError> {
     let mut files = env_files.to_vec();
@@ -234,14 +263,23 @@ fn variables(
     }
     let is_disabled = environment("COMPOSE_DISABLE_ENV_FILE");
     if files.is_empty() && !matches!(is_disabled.as_deref(), Some("1" | "true")) {
-        files.extend(Some(directory.join(VARIABLES)).filter(|it| it.exists() && !it.is_dir()));
+        files.extend(Some(directory.join(VARIABLES)).filter(|file| is_present(file, sealing)));
     }
     let (mut all, mut missing) = (BTreeMap::<String, String>::new(), Vec::new());
     for path in files {
         let file = path.display().to_string();
         let known = |name: &str| environment(name).or_else(|| all.get(name).cloned());
         let mut variables = Variables::new(&known);
-        let pairs = env_file::read(&path, &mut variables, budget);
+        let pairs = match env_file::read(&path, Format::Dotenv, &mut variables, sealing, budget) {
+            Err(ReadError::Missing(absent)) => {
+                missing.push(MissingValue {
+                    place: file,
+                    missing: absent,
+                });
+                continue;
+            }
+            pairs => pairs.map_err(|error| error.to_string()),
+        };
         missing.extend(variables.unset.into_iter().map(|name| MissingValue {
             place: file.clone(),
             missing: Missing::Variable(name),

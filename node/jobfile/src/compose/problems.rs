@@ -62,8 +62,8 @@ impl Problems {
 
     /// Records the use of an input that does not exist.
     pub(super) fn lack(&mut self, line: usize, missing: Missing) {
-        let (Missing::Variable(name) | Missing::EnvFile(name)) = &missing;
-        if self.budget.take(VALUE + name.len()) {
+        let (Missing::Variable(name) | Missing::File { path: name, .. }) = &missing;
+        if self.budget.take(VALUE + 2 * name.len()) {
             self.missing.insert((line, missing));
         }
     }

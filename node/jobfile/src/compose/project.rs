@@ -14,6 +14,7 @@ use super::load::{Definition, Model, Section};
 use super::problems::Problems;
 use super::read::texts;
 use super::routers::Routers;
+use super::sealed::Sealing;
 use super::service::{Service, service};
 use super::{Asked, PROFILES, build, checks, groups, mounts, networks, restart};
 use crate::desired_jobs::{DesiredJob, DesiredJobs};
@@ -95,6 +96,8 @@ pub(super) fn jobs(
                 .map(|(line, path)| (context.place(line), path)),
             build: service.build,
             sidecar_builds: service.sidecar_builds,
+            has_stored_values: context.sealing.as_ref().is_some_and(Sealing::has_values)
+                && !service.secrets.is_empty(),
             secrets: service.secrets,
             with_values: None,
             after: service
@@ -210,6 +213,9 @@ fn services<'a>(
         job.engine
             .take_if(|engine| *engine == RuntimeRequest::default());
         checks::validate(service, problems);
+        if let Some(sealing) = &context.sealing {
+            sealing.seal(service, problems);
+        }
         if context.note_excess(service.key.line) {
             break;
         }

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::text_file;
+use crate::checkout::{self, Absence};
 
 /// Maximum total size of the files of an uploaded mount, in bytes.
 const MAX_SIZE: u64 = 1 << 20;
@@ -20,7 +20,7 @@ pub(super) fn is_configuration(source: &Path, directory: &Path, written: &[PathB
     source != directory
         && source.starts_with(directory)
         && !written.iter().any(overlaps)
-        && text_file::check_path(source).is_ok()
+        && checkout::absence(source) != Some(Absence::Outside)
         && is_small_and_public(source).unwrap_or(false)
 }
 

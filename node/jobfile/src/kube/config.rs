@@ -11,6 +11,7 @@ use starling_spec::job::MAX_SPEC_BYTES;
 use super::field::Field;
 use super::objects::{Object, Objects};
 use super::pod::Template;
+use super::secrets;
 use crate::budget::{FILE, VALUE};
 use crate::desired_jobs::{DesiredJobs, SecretPlace};
 
@@ -41,6 +42,10 @@ pub fn needs_value(name: &str) -> String {
 
 /// Reads a Secret. Its values are stored, because the workloads of a later command may use them.
 pub(super) fn keep_secret(objects: &Objects<'_>, secret: &Object<'_>, desired: &mut DesiredJobs) {
+    if secret.root.stored_secrets().is_some() && secrets::is_encrypted(secret) {
+        // Stored secrets stand for the values that a workload uses.
+        return secret.root.accept();
+    }
     for (key, value) in objects.data(secret).iter().filter(|_| !secret.is_stored()) {
         if secret
             .root
@@ -84,7 +89,7 @@ pub(super) fn data(object: &Object<'_>) -> Data {
             *value = hidden_value(&format!("{}.{key}", object.name)).into();
         }
     }
-    if object.root.get("sops").exists() {
+    if secrets::is_encrypted(object) {
         object
             .root
             .get("sops")
@@ -97,7 +102,19 @@ impl<'a> Template<'a> {
     /// Returns the data of the object that `reference` names in its key `name`, or nothing if it is missing.
     fn data(&self, kind: &str, reference: Field<'a>, name: &'a str) -> Option<Rc<Data>> {
         let (name, namespace) = (reference.get(name), self.object.namespace);
-        let object = match reference.get("optional").is_true() {
+        let is_optional = reference.get("optional").is_true();
+        if kind == "Secret" {
+            let text = match is_optional {
+                true => name.string(),
+                false => name.required().text()?,
+            };
+            let data = secrets::find(self.objects, namespace, text, name);
+            if data.is_none() && !is_optional {
+                name.refuse(secrets::absent(text, reference.get("key").text(), name));
+            }
+            return data;
+        }
+        let object = match is_optional {
             true => self.objects.find(kind, namespace, name.string()),
             false => self.objects.require(kind, namespace, name),
         };
@@ -289,10 +306,13 @@ fn entry<'d>(data: &'d Data, kind: &str, reference: Field<'_>, key: Field<'_>) -
     let value = data.get(key.string());
     if value.is_none() && !reference.get("optional").is_true() {
         let name = reference.get(name_key(reference)).string();
-        key.refuse(format!(
-            "the {kind} `{name}` has no key `{}`; add it, or set `optional: true`",
-            key.string()
-        ));
+        key.refuse(match key.stored_secrets() {
+            Some(_) if kind == "Secret" => secrets::absent(name, Some(key.string()), key),
+            _ => format!(
+                "the {kind} `{name}` has no key `{}`; add it, or set `optional: true`",
+                key.string()
+            ),
+        });
     }
     value.map(Vec::as_slice)
 }

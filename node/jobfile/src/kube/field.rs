@@ -16,6 +16,7 @@ use super::harmless;
 use super::merge::Origin;
 use crate::budget::{Budget, ITEMS_PER_STEP, VALUE};
 use crate::compose::yaml::{Key, Node, Value};
+use crate::stored::StoredSecrets;
 
 /// The steps that a search for a harmless key takes.
 const HARMLESS_STEPS: usize = 40;
@@ -34,6 +35,8 @@ pub(super) struct Report {
     /// The origin of each file.
     pub(super) origins: Vec<Origin>,
     pub(super) budget: Budget,
+    /// The secrets of a followed project.
+    pub(super) stored: Option<StoredSecrets>,
     /// The file and the line at which the budget was found to be exceeded.
     pub(super) excess_place: OnceCell<(usize, usize)>,
 }
@@ -44,6 +47,7 @@ impl Report {
         Self {
             origins: other.origins.clone(),
             budget: other.budget.clone(),
+            stored: other.stored.clone(),
             ..Self::default()
         }
     }
@@ -105,6 +109,10 @@ impl<'a> Field<'a> {
 
     pub(super) fn origin(self) -> &'a Origin {
         &self.report.origins[self.file]
+    }
+
+    pub(super) const fn stored_secrets(self) -> Option<&'a StoredSecrets> {
+        self.report.stored.as_ref()
     }
 
     /// Whether this is a value of a stored Secret.

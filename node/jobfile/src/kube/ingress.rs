@@ -19,7 +19,8 @@ use crate::budget::{VALUE, size};
 use crate::desired_jobs::DesiredJobs;
 
 /// The classes of ingress controllers with their default settings. Another class may stand for a private network.
-const PUBLIC_CLASSES: &str = "nginx traefik haproxy contour kong cilium caddy starling";
+const PUBLIC_CLASSES: &str =
+    "nginx ingress-nginx traefik haproxy contour kong cilium caddy starling";
 const SIGN_IN_VARIABLES: [&str; 6] = [
     "$scheme",
     "$host",
@@ -152,8 +153,7 @@ pub(super) fn certificate(
     desired: &mut DesiredJobs,
 ) {
     let Some(name) = field.text() else { return };
-    let secret = objects.find("Secret", object.namespace, name);
-    let data = secret.map(|it| objects.data(&it)).unwrap_or_default();
+    let data = super::secrets::find(objects, object.namespace, name, field).unwrap_or_default();
     let id = (object.project.to_owned(), name.to_owned());
     match ["tls.key", "tls.crt"].map(|key| data.get(key).map(Vec::as_slice)) {
         [Some(key), _] if str::from_utf8(key).is_ok_and(|it| hidden_secret(it).is_some()) => {
@@ -391,10 +391,9 @@ pub(super) fn secret_texts(
     name: &str,
     at: Field<'_>,
 ) -> Vec<(String, String)> {
-    let secret = objects
-        .find("Secret", namespace, name)
-        .or_else(|| at.refused(super::objects::missing("Secret", name)));
-    let data = secret.map(|it| objects.data(&it)).unwrap_or_default();
+    let data = super::secrets::find(objects, namespace, name, at)
+        .or_else(|| at.refused(super::secrets::absent(name, None, at)))
+        .unwrap_or_default();
     // The texts are split into lines, joined, and split at commas.
     let parts = |bytes: &[u8]| 1 + bytes.iter().filter(|byte| b",\n".contains(byte)).count();
     data.iter()

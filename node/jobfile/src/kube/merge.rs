@@ -8,6 +8,7 @@ use starling_sorted::{SortedMap, SortedSet};
 use starling_spec::runtime::{Alias, CLUSTER_DOMAIN};
 
 use super::config::{HIDDEN, hidden_value};
+use super::hooks;
 use super::objects::is_global;
 use crate::budget::Budget;
 use crate::compose::Asked;
@@ -113,7 +114,9 @@ pub(super) fn locate(files: &mut [File<'_>], asked: Asked<'_>) -> BTreeSet<Strin
     let used = files.iter().flat_map(File::objects).filter(|it| {
         super::objects::is_used(
             kind(it),
-            text(it, &["metadata", "annotations", "helm.sh/hook"]),
+            [hooks::ARGO, hooks::HELM]
+                .into_iter()
+                .find_map(|key| text(it, &["metadata", "annotations", key])),
         )
     });
     let namespaces: SortedSet<&str> = used.filter_map(namespace).collect();

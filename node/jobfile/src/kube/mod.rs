@@ -14,8 +14,10 @@ mod downward;
 mod field;
 mod gateway;
 mod harmless;
+mod hooks;
 mod index;
 mod ingress;
+pub mod kustomization;
 mod merge;
 mod mounts;
 mod objects;
@@ -23,6 +25,7 @@ mod pod;
 mod policies;
 mod probes;
 mod scheduling;
+mod secrets;
 mod services;
 #[cfg(test)]
 mod tests;
@@ -41,6 +44,7 @@ use crate::budget::Budget;
 use crate::compose::yaml::{self, Value};
 use crate::compose::{Asked, elsewhere, gathered};
 use crate::desired_jobs::{DesiredJob, DesiredJobs, Name};
+use crate::stored::StoredSecrets;
 use crate::validation::{MAX_ERRORS, checkable};
 pub use config::{hidden_secret, needs_value};
 use field::{Field, Message, Report};
@@ -116,6 +120,7 @@ fn load<'a>(at: usize, name: &'a str, text: &'a str, report: &Report) -> File<'a
 /// to those that their projects have stored.
 pub fn parse_files(given: &[(&str, &str)], asked: Asked<'_>) -> Result<DesiredJobs, JobFileError> {
     let mut report = Report::default();
+    report.stored = asked.stored.cloned();
     let files = given
         .iter()
         .enumerate()
@@ -242,7 +247,7 @@ fn read<'a>(objects: &'a Objects<'a>, before: Option<&Before>) -> (DesiredJobs, 
         .take_while(|object| object.root.take(0))
         .flat_map(|object| workloads::pods(objects, *object))
         .collect();
-    workloads::order_hooks(&mut pods);
+    hooks::order(&mut pods);
     volumes::unite_claims(&mut pods);
     objects.pods.replace(PodIndex::new(&pods));
     for index in 0..pods.len() {
@@ -324,9 +329,12 @@ fn collect(
                 .iter()
                 .map(|on| format!("name={on}")),
         );
+        let secrets = template.secrets.take();
+        let has_stored = |stored: &StoredSecrets| !stored.requested().0.is_empty();
         let mut one = DesiredJob {
             after,
-            secrets: template.secrets.take(),
+            has_stored_values: !secrets.is_empty() && root.stored_secrets().is_some_and(has_stored),
+            secrets,
             ..DesiredJob::alone(job)
         };
         if !names.insert(one.key()) {

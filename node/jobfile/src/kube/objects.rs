@@ -20,8 +20,6 @@ const NAMESPACED: &str = "Service Ingress IngressRoute Middleware HTTPRoute Gate
     HorizontalPodAutoscaler PodDisruptionBudget ResourceQuota LimitRange NetworkPolicy";
 /// Supported kinds without a namespace.
 const GLOBAL: &str = "PersistentVolume PriorityClass RuntimeClass";
-/// The Helm hooks that `apply` runs.
-const HOOKS: &str = "pre-install post-install pre-upgrade post-upgrade";
 /// Maximum length of a name or a namespace, as in Kubernetes.
 const MAX_NAME: usize = 253;
 
@@ -37,10 +35,9 @@ pub(super) fn is_namespaced(kind: &str) -> bool {
     is_in(WORKLOADS, kind) || is_in(NAMESPACED, kind)
 }
 
-/// Whether an object of this kind, with this value of `helm.sh/hook`, is read.
+/// Whether an object of this kind, with these hooks, is read.
 pub(super) fn is_used(kind: &str, hooks: Option<&str>) -> bool {
-    (is_namespaced(kind) || is_global(kind))
-        && hooks.is_none_or(|it| it.split(',').any(|hook| is_in(HOOKS, hook.trim())))
+    (is_namespaced(kind) || is_global(kind)) && super::hooks::runs(hooks)
 }
 
 /// An object of a supported kind.
@@ -72,12 +69,6 @@ impl<'a> Object<'a> {
 
     pub(super) fn annotations(&self) -> Field<'a> {
         self.root.get("metadata").get("annotations")
-    }
-
-    /// Whether the object's Helm hooks include one of `hooks`.
-    pub(super) fn is_hook(&self, hooks: &str) -> bool {
-        let own = self.annotations().get("helm.sh/hook").string();
-        own.split(',').any(|hook| is_in(hooks, hook.trim()))
     }
 }
 
@@ -216,15 +207,7 @@ fn collect<'a>(root: Field<'a>, found: &mut Vec<Object<'a>>) {
         project: "",
         has_namespace: namespace.is_some(),
     };
-    let hooks = object.annotations().get("helm.sh/hook");
-    if hooks.text().is_some() && !object.is_hook(HOOKS) {
-        // `helm install` runs no tests either.
-        if !object.is_hook("test test-success test-failure") {
-            hooks.warn(format!(
-                "skipped: `apply` does not run the Helm hook `{}`",
-                hooks.string()
-            ));
-        }
+    if super::hooks::skip(&object) {
         return root.accept();
     }
     if !is_used(kind, None) {

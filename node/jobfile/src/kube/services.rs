@@ -13,6 +13,14 @@ use crate::budget::{VALUE, size};
 /// The network that all pods join.
 pub const NETWORK: &str = starling_spec::runtime::POD_NETWORK;
 const DOMAIN: &str = "svc.cluster.local";
+/// The annotations with which MetalLB, kube-vip and Cilium replace `loadBalancerIP`.
+const ADDRESS_ANNOTATIONS: [&str; 5] = [
+    "metallb.io/loadBalancerIPs",
+    "metallb.universe.tf/loadBalancerIPs",
+    "kube-vip.io/loadbalancerIPs",
+    "lbipam.cilium.io/ips",
+    "io.cilium/lb-ipam-ips",
+];
 /// Maximum length of the kernel's domain name.
 const MAX_DOMAIN: usize = 64;
 
@@ -212,7 +220,12 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
             publish(job, &published, inside, protocol, spec);
         }
     }
-    float(spec.get("loadBalancerIP"), kind, &selected, pods);
+    let annotations = ADDRESS_ANNOTATIONS.map(|key| service.annotations().get(key));
+    for field in annotations.into_iter().chain([spec.get("loadBalancerIP")]) {
+        for address in field.string().split(',').map(str::trim) {
+            float(field, address, kind, &selected, pods);
+        }
+    }
     for at in selected {
         let Pod { job, subdomain, .. } = &mut pods[at];
         if !spec.take(4 * (size(&names) + job.hostname.as_ref().map_or(0, String::len))) {
@@ -239,14 +252,11 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
     }
 }
 
-/// Makes a `loadBalancerIP` the floating address of the selected workload. `apply` checks it against the cluster.
-fn float(field: Field<'_>, kind: &str, selected: &[usize], pods: &mut [Pod<'_>]) {
-    let Some(text) = field
-        .text()
-        .filter(|it| !it.is_empty() && field.budget().work(pods.len()))
-    else {
+/// Makes an address in `field` a floating address of the selected workload. `apply` checks it against the cluster.
+fn float(field: Field<'_>, text: &str, kind: &str, selected: &[usize], pods: &mut [Pod<'_>]) {
+    if text.is_empty() || !field.budget().work(pods.len()) {
         return;
-    };
+    }
     let has_it = |pod: &Pod<'_>| pod.job.addresses().any(|it| it == text);
     let cause = match *selected {
         _ if kind != "LoadBalancer" => "the Service has another `type`",
@@ -265,7 +275,7 @@ fn float(field: Field<'_>, kind: &str, selected: &[usize], pods: &mut [Pod<'_>])
         }
         _ => "the Service does not select exactly one job",
     };
-    field.warn(format!("`loadBalancerIP` has no effect, because {cause}"));
+    field.warn(format!("`{}` has no effect, because {cause}", field.key));
 }
 
 /// Publishes a port of a job at ports of its nodes.

@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod charts;
+mod gitops;
 mod keys;
 mod merging;
 mod objects;

@@ -3,14 +3,12 @@
 use starling_api::{
     OverlapPolicy, PartitionPolicy, RestartPolicy, RunsOn, UpdateOrder, UpdateRequest,
 };
-use starling_sorted::Order as _;
 use starling_spec::sharing::SetMember;
 use starling_spec::{After, Condition};
 
 use super::field::Field;
 use super::objects::{Object, Objects};
 use super::pod::{Pod, Template, seconds};
-use crate::budget::VALUE;
 
 /// Default for a Job's `backoffLimit`.
 const BACKOFF_LIMIT: u32 = 6;
@@ -119,6 +117,17 @@ fn daemon_set<'a>(spec: Field<'a>, mut template: Template<'a>) -> Pod<'a> {
     update_strategy(spec);
     let mut pod = service(spec, template, UpdateRequest::default());
     pod.job.on = Some(RunsOn::EachNode);
+    for volume in pod.template.spec.get("volumes").items() {
+        let claim = volume.get("persistentVolumeClaim").get("claimName");
+        let is_local =
+            |(volume, name): (&String, &String)| name == claim.string() && !volume.starts_with('/');
+        if pod.claims.iter().any(is_local) {
+            claim.warn(format!(
+                "each node gets its own volume for the claim `{}`; to share one, use an `nfs` volume or a Deployment",
+                claim.string()
+            ));
+        }
+    }
     pod.template.warn_of_address(&pod.job);
     pod
 }
@@ -195,12 +204,12 @@ fn stateful_set<'a>(spec: Field<'a>, template: impl Fn() -> Template<'a>) -> Vec
     pods
 }
 
-fn after(pod: &Pod<'_>, condition: Condition) -> After {
+pub(super) fn after(pod: &Pod<'_>, condition: Condition) -> After {
     let name = pod.template.name.clone();
     After { name, condition }
 }
 
-fn when_ready(pod: &Pod<'_>) -> After {
+pub(super) fn when_ready(pod: &Pod<'_>) -> After {
     match pod.job.ready {
         Some(_) => after(pod, Condition::Healthy),
         None => after(pod, Condition::Started),
@@ -295,50 +304,4 @@ fn cron_job<'a>(spec: Field<'a>, mut pods: Vec<Pod<'a>>) -> Vec<Pod<'a>> {
         }
     }
     pods
-}
-
-/// Orders Helm's hooks by weight, before or after the other workloads of their project.
-pub(super) fn order_hooks(pods: &mut [Pod<'_>]) {
-    let phase = |pod: &Pod<'_>| {
-        let object = pod.template.object;
-        let weight = object
-            .annotations()
-            .get("helm.sh/hook-weight")
-            .number::<i64>()
-            .unwrap_or(0);
-        let completes =
-            pod.job.restart != Some(RestartPolicy::Always) && pod.job.schedule.is_none();
-        match (
-            object.is_hook("pre-install pre-upgrade"),
-            object.is_hook("post-install post-upgrade"),
-        ) {
-            // A hook that runs after an installation may need the workloads, even if it also precedes upgrades.
-            (_, true) if completes && !object.is_hook("pre-install") => (1, weight),
-            (true, _) if completes && object.is_hook("pre-install") => (-1, weight),
-            _ => (0, 0),
-        }
-    };
-    pods.order_by_cached_key(phase);
-    let phases: Vec<_> = pods.iter().map(phase).collect();
-    for index in 0..pods.len() {
-        let is_awaited = |at: &usize| {
-            let other = &pods[*at].job;
-            other.project == pods[index].job.project && other.count > 0 && other.schedule.is_none()
-        };
-        let (end, root) = (
-            phases.partition_point(|it| *it < phases[index]),
-            pods[index].template.object.root,
-        );
-        let earlier = (0..end)
-            .take_while(|at| root.take(VALUE + pods[*at].template.name.len()))
-            .filter(is_awaited)
-            .map(|at| match pods[at].job.restart {
-                Some(RestartPolicy::Always) => when_ready(&pods[at]),
-                _ => after(&pods[at], Condition::Succeeded),
-            });
-        let earlier: Vec<_> = earlier.collect();
-        if pods[index].job.schedule.is_none() {
-            pods[index].after.extend(earlier);
-        }
-    }
 }

@@ -74,9 +74,11 @@ pub(crate) fn messages() -> [(&'static str, JobMessage); 13] {
                 reason: "late".into(),
             }),
             current: Some(current),
+            restore: None,
         })),
         Entry::Revision(Arc::new(Revision {
             commit: None,
+            poll: None,
             project: "home".into(),
             stamp,
             verdict: Verdict::Failed("late".into()),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::{AsyncReadExt as _, AsyncWriteExt as _};
 use starling_api::{ApiError, BackupProgress, BackupResult, ItemStream, codes};
+use starling_backup::inventory::NodeInventory;
 use starling_backup::key::Access;
 use starling_backup::restic::Download;
 use starling_backup::schedule::{Record, Report};
@@ -17,7 +18,6 @@ use starling_wire::{NodeId, codec};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::inventory::NodeInventory;
 use super::not_set_up;
 use super::progress::{Progress, report};
 use crate::Cluster;

@@ -63,9 +63,8 @@ pub(super) async fn select(
             continue;
         }
         let manifest = repository.manifest(&snapshot.id).await.map_err(|error| {
-            let earlier = snapshots
-                .iter()
-                .rfind(|it| it.part == Part::Manifest && it.at_ms < snapshot.at_ms);
+            let before = snapshots.iter().take_while(|it| it.id != snapshot.id);
+            let earlier = before.filter(|it| it.part == Part::Manifest).last();
             let error = ApiError::new(
                 codes::FAILED,
                 format!("cannot read backup {}: {error}", snapshot.run),
@@ -93,13 +92,17 @@ impl Cluster {
             self.local.backups.0.manifests.lock().clone(),
             SortedMap::new(),
         );
-        for Snapshot { id, run, .. } in snapshots.iter().filter(|it| it.part == Part::Manifest) {
+        for Snapshot {
+            id, run, number, ..
+        } in snapshots.iter().filter(|it| it.part == Part::Manifest)
+        {
             let summary = |it: Manifest| {
                 let archives = it.archives().map(|it| it.snapshot.clone()).collect();
                 (
                     Commit {
                         snapshot: id.clone(),
                         run: run.clone(),
+                        number: *number,
                         at_ms: it.at_ms,
                         is_complete: it.missing.is_empty(),
                         archives,
@@ -119,7 +122,7 @@ impl Cluster {
             }
         }
         let mut backups = Vec::from_iter(all.values().flatten().cloned());
-        backups.order_by_key(|it| it.0.at_ms);
+        backups.order_by_key(|(commit, _)| (commit.number, commit.at_ms));
         *self.local.backups.0.manifests.lock() = all;
         Ok(Listing {
             snapshots,
@@ -147,7 +150,11 @@ impl Cluster {
     }
 
     async fn note_check(&self, settings: &Settings, damage: Option<String>) {
-        let check = Some((self.local.date_ms(), damage));
+        let state = self.backup_state().await.ok().flatten();
+        let last = state
+            .and_then(|state| state.record.check)
+            .map_or(0, |it| it.0);
+        let check = Some((self.local.date_ms().max(last.saturating_add(1)), damage));
         self.local
             .learn_record(Record {
                 target: settings.plan.target.clone(),

@@ -1,5 +1,7 @@
 //! Restores a backup. Nothing changes before the plan has no conflict and all archives have been read once.
 
+mod jobs;
+mod lifecycle;
 mod plan;
 
 use std::collections::BTreeSet;
@@ -9,41 +11,47 @@ use futures::StreamExt as _;
 use starling_api::{
     AddUser, ApiError, BackupResult, CredentialKind, ProjectView, RestoreBackup, SetProject, codes,
 };
-use starling_backup::journal;
-use starling_backup::key::{self, Access};
-use starling_backup::manifest::{Encoded, Image, Job, Manifest};
+use starling_backup::journal::{self, Journal};
+use starling_backup::manifest::{Image, Manifest};
 use starling_backup::restic::Repository;
+use starling_backup::restores::Restorer;
 use starling_backup::schedule::Settings;
 use starling_content::{Hold, List, MAX_LIST, Store};
-use starling_engine::declared::{Apply, Change, Edit, Provenance, Subject, name_of};
 use starling_engine::{Command, Engine};
-use starling_http::Backend as _;
 use starling_peer::backup::{Confidential, Filling};
 use starling_peer::secrets::SecretId;
 use starling_placement::fairness::DEFAULT_WEIGHT;
 use starling_secrets::SealingKey;
-use starling_sorted::{Order as _, SortedMap};
+use starling_sorted::SortedMap;
 use starling_spec::labels::{INGRESS, INGRESS_GRANT};
-use starling_wire::{Digest, JobSpec};
+use starling_wire::declared::{Name, RestoreState};
+use starling_wire::{Digest, JobId, JobSpec};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::calls::feed;
-use super::maintenance::select;
 use super::progress::Progress;
 use crate::Cluster;
-use crate::updates::FILE_TRANSFER_TIMEOUT;
 use plan::Placement;
 
-struct Restore<'a> {
-    cluster: &'a Cluster,
+struct Restore {
+    cluster: Cluster,
     request: RestoreBackup,
+    restorer: Restorer,
+    /// Whether it continues after a restart of the daemon. Users may have changed the cluster since its plan.
+    is_resumed: bool,
     repository: Repository,
     key: SealingKey,
     /// The parts of the backup that are still to be restored.
     manifest: Manifest,
+    /// The jobs that do not run afterwards although they ran at the time of the backup.
+    stopped: SortedMap<Name, RestoreState>,
+    /// The schedules without a project that are stopped until backups are resumed.
+    paused_jobs: Vec<JobId>,
     /// The projects of which a volume could not be restored.
     lost_projects: BTreeSet<String>,
+    /// Whether a repetition of the command would restore more.
+    is_unfinished: bool,
     progress: Progress,
     result: BackupResult,
 }
@@ -57,6 +65,18 @@ pub(super) fn has_settings(project: &ProjectView) -> bool {
         || !project.quota.is_empty()
         || !project.addresses.is_empty()
         || project.isolated
+}
+
+impl Cluster {
+    /// The term of a volume's home, or 0 if it has none.
+    async fn term_of(&self, volume: &str) -> Result<u32, ApiError> {
+        let volume = volume.to_owned();
+        let term = move |engine: &Engine| {
+            let home = engine.volumes().find(|home| home.volume == volume);
+            home.map_or(0, |home| home.term)
+        };
+        self.local.read(term).await
+    }
 }
 
 fn store_content(store: &Store, name: Digest, mut input: impl Read) -> io::Result<Hold> {
@@ -74,50 +94,7 @@ fn store_content(store: &Store, name: Digest, mut input: impl Read) -> io::Resul
     Ok(hold)
 }
 
-impl Cluster {
-    pub(super) async fn restore_backup(
-        &self,
-        request: RestoreBackup,
-        author: String,
-        progress: Progress,
-    ) -> Result<BackupResult, ApiError> {
-        progress.step("waiting for another operation", 0);
-        let _turn = self.local.backups.0.turn.lock().await;
-        progress.step("opening the repository", 0);
-        let (mut access, key) = (
-            Access::parse(&request.key)?,
-            key::sealing_key(&request.key)?,
-        );
-        access.repository = request.repository.clone().unwrap_or(access.repository);
-        let repository = self.repository(access, false)?;
-        let manifest = select(&repository, &request.backup).await?;
-        let mut restore = Restore {
-            cluster: self,
-            request,
-            repository,
-            key,
-            manifest,
-            lost_projects: BTreeSet::new(),
-            progress,
-            result: BackupResult::default(),
-        };
-        restore.result.backups.push(restore.manifest.view());
-        let placements = restore.plan().await?;
-        let validated = self
-            .validate(&restore.repository, &restore.manifest, &restore.progress)
-            .await;
-        validated.map_err(|error| {
-            error.with_remedy("nothing was changed; --at selects another backup")
-        })?;
-        match restore.request.dry_run {
-            true => restore.describe(&placements),
-            false => restore.apply(placements, &author).await?,
-        }
-        Ok(restore.result)
-    }
-}
-
-impl Restore<'_> {
+impl Restore {
     fn is_whole(&self) -> bool {
         self.request.project.is_none() && self.request.volume.is_none()
     }
@@ -164,10 +141,16 @@ impl Restore<'_> {
         );
         all.extend(placements.iter().map(Placement::label));
         all.extend(manifest.succeeded.iter().map(|it| success_label(&it.0)));
+        all.extend(
+            manifest
+                .follows
+                .keys()
+                .map(|it| format!("follow of project {it}")),
+        );
         all.extend(manifest.jobs.iter().map(|it| format!("job {}", it.name)));
     }
 
-    async fn apply(&mut self, placements: Vec<Placement>, author: &str) -> Result<(), ApiError> {
+    async fn apply(&mut self, placements: Vec<Placement>) -> Result<(), ApiError> {
         self.progress.step("restoring settings and secrets", 0);
         for project in std::mem::take(&mut self.manifest.projects) {
             let set = self.set_project(&project).await;
@@ -226,12 +209,18 @@ impl Restore<'_> {
                 });
             }
         }
-        self.stop_users(&placements).await?;
+        // The declarations refer to the files.
+        if !holds.is_empty() {
+            let flushed = self.cluster.contents.settle().await;
+            flushed.map_err(|error| ApiError::new(codes::STORAGE, error.to_string()))?;
+        }
+        self.check_jobs().await;
+        self.hold_users(&placements).await?;
         // After an interruption, a volume must not pass for restored because of an earlier restore.
-        let forget = |journal: &mut journal::Journal| {
-            placements
-                .iter()
-                .for_each(|it| _ = journal.restored.1.remove(&it.journal_entry()))
+        let forget = |journal: &mut Journal| {
+            for placement in &placements {
+                journal.restored.1.remove(&placement.journal_entry());
+            }
         };
         self.cluster.local.backups.change(forget).await;
         for placement in placements {
@@ -241,55 +230,11 @@ impl Restore<'_> {
             }
         }
         self.record_successes().await;
-        self.restore_jobs(author).await;
+        self.restore_jobs().await;
         if self.is_whole() {
             self.restore_settings().await?;
         }
         Ok(())
-    }
-
-    /// A service would otherwise restart with one of its volumes restored, or with its present version on the old data.
-    async fn stop_users(&self, placements: &[Placement]) -> Result<(), ApiError> {
-        let is_affected = |spec: &JobSpec| {
-            placements
-                .iter()
-                .any(|it| spec.uses_volume(&it.volume.name))
-        };
-        let users =
-            self.manifest.jobs.iter().filter(|it| {
-                self.request.force && it.undeclared.is_none() && is_affected(&it.spec.0)
-            });
-        let mut names = Vec::from_iter(users.map(|it| name_of(&it.spec.0)));
-        let running = move |engine: &Engine| {
-            let table = engine.declarations();
-            names.retain(|name| table.service(name).is_some_and(|it| table.should_run(it)));
-            names
-        };
-        for name in self.cluster.local.read(running).await? {
-            self.cluster.write(Change::Edit(name, Edit::stop())).await?;
-        }
-        Ok(())
-    }
-
-    fn skip_jobs(&mut self, cause: &str, is_affected: impl Fn(&JobSpec) -> bool) {
-        let skipped = self
-            .manifest
-            .jobs
-            .extract_if(.., |it| is_affected(&it.spec.0));
-        self.result
-            .problems
-            .extend(skipped.map(|it| format!("job {}: {cause}", it.name)));
-    }
-
-    /// No task may start before its volume is restored.
-    fn skip_users_of(&mut self, volume: &str) {
-        let specs = self.manifest.jobs.iter().map(|it| &it.spec.0);
-        let users = specs.filter(|it| it.uses_volume(volume));
-        self.lost_projects
-            .extend(users.map(|it| it.project.clone()));
-        self.skip_jobs(&format!("its volume {volume} is not restored"), |it| {
-            it.uses_volume(volume)
-        });
     }
 
     async fn set_project(&self, project: &ProjectView) -> Result<(), ApiError> {
@@ -342,7 +287,10 @@ impl Restore<'_> {
             }
             match is_restored {
                 true => self.result.restored.push(format!("certificate {host}")),
-                false => self.result.notes.push(format!("no ingress node took the certificate for {host}; start one and repeat the command, or it is ordered again")),
+                false => {
+                    self.is_unfinished = true;
+                    self.result.notes.push(format!("no ingress node took the certificate for {host}; start one and repeat the command, or it is ordered again"));
+                }
             }
         }
         Ok(())
@@ -393,7 +341,7 @@ impl Restore<'_> {
             volume: volume.name.clone(),
             kind: volume.kind,
             size: volume.archive.size,
-            force: self.request.force,
+            force: placement.replaces_data,
             is_home: placement.becomes_home,
         };
         self.cluster
@@ -404,136 +352,41 @@ impl Restore<'_> {
                 &self.progress,
             )
             .await?;
-        let change = |journal: &mut journal::Journal| {
+        let term = self.cluster.term_of(&volume.name).await?;
+        let change = |journal: &mut Journal| {
             if journal.restored.0 != self.manifest.id {
                 journal.restored = (self.manifest.id.clone(), BTreeSet::new());
+                journal.terms.clear();
             }
             journal.restored.1.insert(placement.journal_entry());
+            journal.terms.insert(volume.name.clone(), term);
         };
         self.cluster.local.backups.change(change).await;
         Ok(())
     }
 
-    async fn check_job(&self, spec: &mut JobSpec) -> Result<(), ApiError> {
-        let local = &self.cluster.local;
-        spec.forget_finished_steps();
-        local.secrets.pin(spec).await?;
-        self.cluster.contents.check_files(spec).await?;
-        self.cluster
-            .check_command(Subject::Definition(Box::new(spec.clone())), None)
-            .await
-    }
-
-    /// Keeps the next `apply` from repeating a migration on the restored data.
-    async fn record_successes(&mut self) {
-        for Encoded(spec) in std::mem::take(&mut self.manifest.succeeded) {
-            let (label, handle) = (success_label(&spec), &self.cluster.local.handle);
-            // Without its data, the job must run again.
-            if !self.lost_projects.contains(&spec.project) {
-                let recorded = handle.execute(Command::RecordSuccess(Box::new(spec))).await;
-                match recorded {
-                    Err(error) if error.code == codes::INVALID => {
-                        self.result.notes.push(format!("{label}: {error}"))
-                    }
-                    recorded => _ = self.note(label, recorded),
-                }
-            }
-        }
-    }
-
-    async fn restore_jobs(&mut self, author: &str) {
-        self.progress.step("restoring jobs", 0);
-        let mut projects = SortedMap::<String, Vec<Job>>::new();
-        let mut jobs = std::mem::take(&mut self.manifest.jobs);
-        // A job can wait only for one that exists.
-        jobs.order_by_key(|it| it.spec.0.after.len());
-        for mut job in jobs {
-            let (label, checked) = (
-                format!("job {}", job.name),
-                self.check_job(&mut job.spec.0).await,
-            );
-            let submitted = match (checked, &job.undeclared) {
-                (Ok(()), None) => {
-                    projects
-                        .entry(job.spec.0.project.clone())
-                        .or_default()
-                        .push(job);
-                    continue;
-                }
-                (Ok(()), Some(id)) => self
-                    .cluster
-                    .submit(JobSpec {
-                        key: format!("restore-{}-{}", self.manifest.id, id.0),
-                        ..job.spec.0
-                    })
-                    .await
-                    .map(drop),
-                (Err(error), _) => Err(error),
-            };
-            self.note(label, submitted);
-        }
-        for (project, jobs) in projects {
-            let declared = self.declare(project, &jobs, author).await;
-            for job in jobs {
-                self.note(format!("job {}", job.name), declared.clone());
-            }
-        }
-    }
-
-    async fn declare(&self, project: String, jobs: &[Job], author: &str) -> Result<(), ApiError> {
-        let source = self
-            .manifest
-            .sources
-            .get(&project)
-            .and_then(|it| it.parse().ok())
-            .filter(|it| self.cluster.contents.store().is_whole(*it));
-        let provenance = Some(Provenance {
-            author: author.to_owned(),
-            source,
-            ..Provenance::default()
-        });
-        let specs = jobs.iter().map(|it| it.spec.0.clone()).collect();
-        self.cluster
-            .write(Change::Apply(Apply {
-                project,
-                jobs: specs,
-                provenance,
-                ..Apply::default()
-            }))
-            .await?;
-        for Job { count, spec, .. } in jobs {
-            if *count != spec.0.sizing.count.is_none().then_some(spec.0.count) {
-                self.cluster
-                    .write(Change::Edit(name_of(&spec.0), Edit::scale(*count)))
-                    .await?;
-            }
-        }
-        let with_files = jobs
-            .iter()
-            .filter(|it| it.spec.0.contents().next().is_some());
-        let copies = futures::future::join_all(
-            with_files.map(|it| self.cluster.copy_files(name_of(&it.spec.0))),
-        );
-        // The owners continue to fetch after the timeout.
-        let _ = tokio::time::timeout(FILE_TRANSFER_TIMEOUT, copies).await;
-        Ok(())
-    }
-
     /// The settings of backups, users and nodes.
     async fn restore_settings(&mut self) -> Result<(), ApiError> {
-        let cluster = self.cluster;
-        if cluster.stored_settings().await?.is_none() {
-            let access = self.repository.access.clone();
-            let mut plan = cluster.new_plan(&access, self.manifest.policy.clone());
-            plan.is_paused = true;
-            cluster
-                .store_settings(Settings {
+        let cluster = &self.cluster;
+        let paused_jobs = std::mem::take(&mut self.paused_jobs);
+        match cluster.stored_settings().await? {
+            Some(_) if paused_jobs.is_empty() => {}
+            Some(mut settings) => {
+                settings.plan.paused_jobs.extend(paused_jobs);
+                cluster.store_settings(settings).await?;
+            }
+            None => {
+                let access = self.repository.access.clone();
+                let mut plan = cluster.new_plan(&access, self.manifest.policy.clone());
+                (plan.is_paused, plan.paused_jobs) = (true, paused_jobs);
+                let settings = Settings {
                     plan,
                     access,
                     recipient: self.key.public(),
-                })
-                .await?;
-            self.result.notes.push("backups are paused; run `starling backup resume` once this cluster replaces the original".to_owned());
+                };
+                cluster.store_settings(settings).await?;
+                self.result.notes.push("backups are paused; run `starling backup resume` once this cluster replaces the original".to_owned());
+            }
         }
         let (roster, now) = (
             std::sync::Arc::clone(&cluster.local.handle.roster().borrow()),

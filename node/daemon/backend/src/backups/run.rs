@@ -5,11 +5,11 @@ mod volumes;
 use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
-use starling_api::{ApiError, BackupResult, codes};
+use starling_api::{ApiError, BackupResult, BackupView, codes};
 use starling_backup::BackupError;
 use starling_backup::manifest::{self, Archive, Image, Manifest};
 use starling_backup::restic::Repository;
-use starling_backup::retention::{Part, RUN_TIMEOUT};
+use starling_backup::retention::{Part, RUN_TIMEOUT, next_number};
 use starling_backup::schedule::{Attempt, Outcome, Record, Settings};
 use starling_content::Hold;
 use starling_sorted::SortedMap;
@@ -28,6 +28,8 @@ struct Run<'a> {
     progress: &'a Progress,
     previous: Manifest,
     manifest: Manifest,
+    /// Whether every member has responded, so that a part that none has was deleted.
+    has_all_nodes: bool,
 }
 
 impl Cluster {
@@ -59,7 +61,7 @@ impl Cluster {
         let (service, started_ms) = (&self.local.backups, self.local.date_ms());
         let cancelled = service.0.cancelled.notified();
         *service.0.running.lock() = Some(progress.clone());
-        let record = |outcome: Outcome| Record {
+        let record = |outcome: Outcome, stored: Option<&BackupView>| Record {
             target: settings.plan.target.clone(),
             complete_ms: matches!(outcome, Outcome::Complete | Outcome::Unmaintained(_))
                 .then_some(started_ms),
@@ -69,9 +71,9 @@ impl Cluster {
                 outcome,
             }),
             check: None,
+            volumes: stored.map(|view| (started_ms, view.volumes.clone())),
         };
-        let unless_finished = async |outcome: Outcome| {
-            let news = record(outcome);
+        let unless_finished = async |news: Record| {
             service
                 .change(|it| {
                     it.interrupted = Some(Record::merged(
@@ -83,7 +85,7 @@ impl Cluster {
                 .await;
         };
         let exited = format!("the daemon on {} exited during the run", self.me.label());
-        unless_finished(Outcome::Failed(exited.clone())).await;
+        unless_finished(record(Outcome::Failed(exited.clone()), None)).await;
         let outcome = |missing: &[String], unmaintained: Option<String>| match missing {
             [] => unmaintained.map_or(Outcome::Complete, Outcome::Unmaintained),
             [only] => Outcome::Partial(only.clone()),
@@ -103,7 +105,8 @@ impl Cluster {
                     return Err(error);
                 }
             };
-            unless_finished(outcome(&manifest.missing, Some(exited))).await;
+            let stored = outcome(&manifest.missing, Some(exited));
+            unless_finished(record(stored, Some(manifest))).await;
             self.maintain(settings, &repository, &manifest.id, progress)
                 .await
         };
@@ -120,7 +123,9 @@ impl Cluster {
             None => Outcome::Failed(cause.clone().unwrap_or_default()),
         };
         tracing::info!(?outcome, "a backup has ended");
-        self.local.learn_record(record(outcome)).await;
+        self.local
+            .learn_record(record(outcome, committed.as_ref()))
+            .await;
         service.change(|it| it.interrupted = None).await;
         *service.0.running.lock() = None;
         let mut result = BackupResult::default();
@@ -176,7 +181,7 @@ impl Cluster {
             policy: settings.plan.policy.clone(),
             ..Manifest::default()
         };
-        let (manifest, nodes) = self
+        let (manifest, has_all_nodes) = self
             .take_inventory(manifest, &previous, settings.recipient)
             .await?;
         let mut run = Run {
@@ -185,16 +190,17 @@ impl Cluster {
             progress,
             previous,
             manifest,
+            has_all_nodes,
         };
         run.save_contents().await?;
         run.save_images().await?;
-        run.save_volumes(&nodes).await?;
-        Ok(run.commit().await?)
+        run.save_volumes().await?;
+        Ok(run.commit(next_number(&snapshots)).await?)
     }
 }
 
 impl Run<'_> {
-    async fn commit(mut self) -> Result<Manifest, BackupError> {
+    async fn commit(mut self, number: u64) -> Result<Manifest, BackupError> {
         self.progress.step("writing the manifest", 0);
         let snapshots = self.repository.snapshots().await?;
         for archive in self.manifest.archives_mut() {
@@ -208,14 +214,7 @@ impl Run<'_> {
                 .id
                 .clone();
         }
-        let upload = self
-            .repository
-            .upload(&self.manifest.id, Part::Manifest, manifest::FILE)?;
-        upload
-            .write(&self.manifest.to_bytes()?)
-            .await?
-            .finish()
-            .await?;
+        self.repository.commit(&self.manifest, number).await?;
         Ok(self.manifest)
     }
 
@@ -285,7 +284,9 @@ impl Run<'_> {
             };
             match saved {
                 Ok(archive) => drop(self.manifest.contents.insert(name, archive)),
-                Err(error) => self.manifest.missing.push(format!("{label}: {error}")),
+                Err(error) => self.manifest.missing.push(format!(
+                    "{label}: {error}; if it is lost, apply the project's files again"
+                )),
             }
         }
         Ok(())
@@ -320,24 +321,24 @@ impl Run<'_> {
                     Err(cause) => Err(ApiError::new(codes::GONE, cause)),
                 },
             };
+            let jobs = self.manifest.jobs.iter();
+            let mut users = jobs.filter(|job| {
+                let containers = job.spec.0.containers();
+                containers
+                    .flat_map(|it| &it.resolved.ids)
+                    .any(|it| it.id == id)
+            });
+            let is_needed = users.any(|job| !job.is_stopped || !self.has_all_nodes);
             match saved {
                 Ok(archive) => drop(self.manifest.images.insert(id, Image { name, archive })),
-                Err(error)
-                    if self
-                        .manifest
-                        .jobs
-                        .iter()
-                        .flat_map(|it| it.spec.0.containers())
-                        .flat_map(|it| &it.resolved.ids)
-                        .any(|it| it.id == id) =>
-                {
+                Err(error) if is_needed => {
                     self.manifest.missing.push(format!("image {name}: {error}"));
                 }
-                // A user may delete the image of a job that has finished.
+                // A user may delete the image of a job that does not run.
                 Err(_) => self
                     .manifest
                     .not_covered
-                    .push(format!("the image {name} of a finished job")),
+                    .push(format!("the image {name} of a finished or stopped job")),
             }
         }
         Ok(())

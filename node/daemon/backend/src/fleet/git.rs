@@ -1,4 +1,4 @@
-//! Checks out the head of a branch with the program `git`. It gets neither the configuration nor the keys of the machine,
+//! Checks out a branch or a tag with the program `git`. It gets neither the configuration nor the keys of the machine,
 //! because a deployer chooses the URL.
 
 use std::io::Write as _;
@@ -9,10 +9,13 @@ use std::time::Duration;
 
 use starling_local::programs::{Group, tail};
 use starling_wire::declared::Repository;
+use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 /// Maximum time for one run of `git`.
 const GIT_TIMEOUT: Duration = Duration::from_secs(300);
+/// Maximum length of a program's error, in bytes.
+const MAX_ERROR: usize = 1_500;
 /// The variables of the daemon that `git` needs to reach a server.
 const INHERITED: [&str; 9] = [
     "PATH",
@@ -64,10 +67,18 @@ impl ProgramError {
     }
 }
 
-/// Runs a program without input. Returns its output, or the end of its error output.
-pub(super) async fn run(command: &mut Command, limit: Duration) -> Result<String, ProgramError> {
+async fn run(command: &mut Command, limit: Duration) -> Result<String, ProgramError> {
+    run_with_input(command, &[], limit).await
+}
+
+/// Runs a program. Returns its output, or the end of its error output.
+pub(super) async fn run_with_input(
+    command: &mut Command,
+    input: &[u8],
+    limit: Duration,
+) -> Result<String, ProgramError> {
     command
-        .stdin(Stdio::null())
+        .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .process_group(0);
@@ -84,8 +95,15 @@ pub(super) async fn run(command: &mut Command, limit: Duration) -> Result<String
         }
     })?);
     let (out, err) = (child.0.stdout.take(), child.0.stderr.take());
-    let ended = async { tokio::join!(tail(out), tail(err), child.0.wait()) };
-    let (out, err, status) = tokio::time::timeout(limit, ended)
+    let stdin = child.0.stdin.take();
+    let write = async {
+        if let Some(mut stdin) = stdin {
+            // The status of a program that has not read its input gives the reason.
+            let _ = stdin.write_all(input).await;
+        }
+    };
+    let ended = async { tokio::join!(write, tail(out), tail(err), child.0.wait()) };
+    let ((), out, err, status) = tokio::time::timeout(limit, ended)
         .await
         .map_err(|_| ProgramError::Timeout)?;
     let status = status?;
@@ -102,7 +120,7 @@ pub(super) async fn run(command: &mut Command, limit: Duration) -> Result<String
     Err(ProgramError::Failed(if text.is_empty() {
         status.to_string()
     } else {
-        text[..text.floor_char_boundary(600)].to_owned()
+        text[..text.floor_char_boundary(MAX_ERROR)].to_owned()
     }))
 }
 
@@ -129,6 +147,12 @@ pub(super) fn refusal(url: &str) -> Option<&'static str> {
         user.is_some_and(|it| it.contains(':') || scheme.starts_with("http"))
             .then_some("store the credentials with `starling secret set`, and pass --secret")
     }
+}
+
+/// The present state of a branch or a tag.
+pub(super) struct Head {
+    pub(super) reference: String,
+    pub(super) commit: String,
 }
 
 /// A repository's directory in the data directory.
@@ -163,10 +187,7 @@ impl Checkout<'_> {
             ("GIT_KEY", "none"),
             ("LC_ALL", "C"),
         ]);
-        // Without symbolic links, no path in the repository leads out of it.
         command.args([
-            "-c",
-            "core.symlinks=false",
             "-c",
             "http.lowSpeedLimit=1",
             "-c",
@@ -204,30 +225,38 @@ impl Checkout<'_> {
         Ok(command)
     }
 
-    fn reference(&self) -> String {
-        match &*self.repository.branch {
-            "" => "HEAD".to_owned(),
-            branch => format!("refs/heads/{branch}"),
-        }
-    }
-
-    /// The commit at the head of the branch.
-    pub(super) async fn head(&self) -> Result<String, ProgramError> {
-        let reference = self.reference();
-        let listed = run(
-            &mut self.git(&["ls-remote", "--", &self.repository.url, &reference])?,
-            GIT_TIMEOUT,
-        )
-        .await?;
-        let mut heads = listed.lines().filter_map(|it| it.split_once('\t'));
-        let head = heads.find(|it| it.1 == reference).map(|it| it.0.to_owned());
+    /// As in `git clone`, a branch comes before a tag of the same name.
+    pub(super) async fn head(&self) -> Result<Head, ProgramError> {
+        let name = &*self.repository.branch;
+        let references = match name {
+            "" => vec!["HEAD".to_owned()],
+            // An annotated tag is an object of its own. The suffix selects its commit.
+            _ => vec![
+                format!("refs/heads/{name}"),
+                format!("refs/tags/{name}^{{}}"),
+                format!("refs/tags/{name}"),
+            ],
+        };
+        let mut git = self.git(&["ls-remote", "--", &self.repository.url])?;
+        let listed = run(git.args(&references), GIT_TIMEOUT).await?;
+        let head = references.iter().find_map(|wanted| {
+            let mut heads = listed.lines().filter_map(|line| line.split_once('\t'));
+            let (commit, reference) = heads.find(|(_, reference)| reference == wanted)?;
+            Some(Head {
+                reference: reference.trim_end_matches("^{}").to_owned(),
+                commit: commit.to_owned(),
+            })
+        });
         head.ok_or_else(|| {
-            ProgramError::Failed(format!("the repository has no {reference}; check --branch"))
+            ProgramError::Failed(match name {
+                "" => "the repository has no default branch; set --branch".to_owned(),
+                _ => format!("the repository has no branch or tag {name}; check --branch"),
+            })
         })
     }
 
-    /// Fetches the head of the branch, which may be newer than the one that was seen. Returns its commit and its files.
-    pub(super) async fn fetch(&self) -> Result<(String, PathBuf), ProgramError> {
+    /// Fetches a reference, which may have moved since it was seen. Returns its commit and its files.
+    pub(super) async fn fetch(&self, reference: &str) -> Result<(String, PathBuf), ProgramError> {
         let files = self.dir.join("files");
         // A new clone is immune to force-pushes and to the locks of a process that was killed, and does not grow.
         for old in [self.dir.join("git"), files.clone()]
@@ -238,7 +267,7 @@ impl Checkout<'_> {
         }
         let git = async |args: &[&str]| run(&mut self.git(args)?, GIT_TIMEOUT).await;
         git(&["init", "--quiet", "--bare", "--template="]).await?;
-        let (url, reference) = (&*self.repository.url, self.reference());
+        let url = &*self.repository.url;
         match git(&[
             "fetch",
             "--quiet",
@@ -246,12 +275,12 @@ impl Checkout<'_> {
             "--depth=1",
             "--",
             url,
-            &reference,
+            reference,
         ])
         .await
         {
             Err(ProgramError::Failed(error)) if error.contains("shallow") => {
-                git(&["fetch", "--quiet", "--no-tags", "--", url, &reference]).await?
+                git(&["fetch", "--quiet", "--no-tags", "--", url, reference]).await?
             }
             fetched => fetched?,
         };

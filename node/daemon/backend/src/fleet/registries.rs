@@ -338,9 +338,7 @@ impl Cluster {
         running: Option<&Running>,
         how: (bool, &Responses),
     ) -> Vec<(ImageCheck, Images)> {
-        let is_wanted = |it: &&Container| {
-            it.follows_tag() || (!how.0 && it.pull == Pull::Always && !it.image.contains('@'))
-        };
+        let is_wanted = |it: &&Container| it.pull != Pull::Never && !it.image.contains('@');
         let names: starling_sorted::SortedSet<_> = spec
             .containers()
             .filter(is_wanted)
@@ -466,6 +464,7 @@ impl Cluster {
                 .containers_mut()
                 .filter(|it| it.image == check.image && it.follows_tag());
             for container in users.filter(|_| check.state == Freshness::Outdated) {
+                let has_recorded = !container.resolved.ids.is_empty();
                 container
                     .resolved
                     .ids
@@ -474,6 +473,11 @@ impl Cluster {
                     .resolved
                     .ids
                     .extend(images.iter().map(|it| it.0.clone()));
+                container.resolved.previous.clear();
+                if !has_recorded {
+                    let (offers, _) = self.contents.find_images(&check.image).await;
+                    self.note_previous_images(container, &offers);
+                }
             }
         }
         if pulled != *spec

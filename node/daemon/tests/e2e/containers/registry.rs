@@ -261,6 +261,36 @@ async fn outdated_lists_exactly_the_changed_images_and_a_pull_deploys_them() {
             .count(),
         3
     );
+    world.cli(0, &["rollback", "shop/web"]).await.ok();
+    runs(&world, "web", "v1").await;
+    registry.end(runtime, world).await;
+}
+
+#[tokio::test]
+async fn a_pull_restarts_an_outdated_service_that_records_no_image() {
+    let Some(runtime) = Runtime::get() else {
+        return;
+    };
+    let world = World::of(1).await;
+    let Some(registry) = Registry::start(&world).await else {
+        return;
+    };
+    let file = registry.file(&["web"], "");
+    std::fs::write(
+        &file,
+        std::fs::read_to_string(&file).unwrap() + "pull = 'always'",
+    )
+    .unwrap();
+    registry.push("web", [1, 1], WORKS);
+    registry.log_in(&world).await;
+    world.cli(0, &["apply", "-f", &file]).await.ok();
+    runs(&world, "web", "v1").await;
+    registry.push("web", [2, 2], WORKS);
+    world.cli(0, &["apply", "--pull", "-f", &file]).await.ok();
+    runs(&world, "web", "v2").await;
+    assert_eq!(outdated(&world).await, [""; 0]);
+    let again = world.cli(0, &["apply", "--pull", "-f", &file]).await;
+    assert!(!again.err.contains("restarting"), "{again:?}");
     registry.end(runtime, world).await;
 }
 

@@ -3,6 +3,7 @@
 use std::fs;
 
 use super::runtime::Runtime;
+use crate::fleet::follow::{Served, fails_with, store};
 use crate::secrets::{VALUE, assert_found_nowhere, line, script};
 use crate::world::{World, temp_dir};
 
@@ -103,5 +104,57 @@ spec:
     assert_found_nowhere(&world, VALUE, &["shop/web"]).await;
     world.cli(0, &["down", "shop"]).await.ok();
     assert_found_nowhere(&world, VALUE, &[]).await;
+    runtime.end(world).await;
+}
+
+#[tokio::test]
+async fn stored_secrets_reach_a_followed_service_and_no_data_directory() {
+    let Some(runtime) =
+        Runtime::get().filter(|_| starling_testing::has_programs(&["git", "nsenter"]))
+    else {
+        return;
+    };
+    let world = World::of(1).await;
+    let served = Served::new(&world);
+    let file = format!(
+        "services:
+  web:
+    image: {}
+    stop_grace_period: 1s
+    init: true
+    deploy: {{update_config: {{monitor: 1ms}}}}
+    env_file: web.env
+    command: [sh, -c, 'echo got $$(echo ${{PASSWORD}}+$$TOKEN+${{SUFFIX:-none}} | tr a-z A-Z); exec sleep 1000']",
+        runtime.image
+    );
+    let files = [
+        ("deploy/compose.yaml", &*file),
+        ("deploy/web.env", "TOKEN=ENC[AES256_GCM,data:x]"),
+    ];
+    served.repository.commit_files(&files);
+    served.follow(&world, &[]).await;
+    fails_with(&world, 0, "its secret web.env is not stored").await;
+    store(&world, "SUFFIX", "one").await;
+    store(&world, "web.env", &format!("TOKEN={VALUE}\n")).await;
+    store(&world, "PASSWORD", VALUE).await;
+    let first = line(&world, 0, "shop/web", ("got ", "")).await;
+    assert_eq!(first, format!("{VALUE}+{VALUE}+one").to_uppercase());
+    assert_found_nowhere(&world, VALUE, &["shop/web"]).await;
+
+    store(&world, "SUFFIX", "two").await;
+    assert!(
+        line(&world, 0, "shop/web", ("got ", &first))
+            .await
+            .ends_with("+TWO")
+    );
+    let optional = file.replace("web.env", "[{path: other.env, required: false}]");
+    served
+        .repository
+        .commit_files(&[("deploy/compose.yaml", &optional)]);
+    fails_with(&world, 0, "would change TOKEN").await;
+    world.cli(0, &["secret", "rm", "shop/SUFFIX"]).await.ok();
+    fails_with(&world, 0, "the secret shop/SUFFIX, which the project uses").await;
+    world.cli(0, &["down", "shop"]).await.ok();
+    served.end().await;
     runtime.end(world).await;
 }

@@ -11,7 +11,9 @@ use tokio::process::{Child, Command};
 use crate::partitions::wires;
 use crate::world::{SOON, World, finish, starling, start, until};
 
-struct Repository(PathBuf);
+mod unattended;
+
+pub(crate) struct Repository(PathBuf);
 
 impl Repository {
     fn new(parent: &Path) -> Self {
@@ -37,11 +39,64 @@ impl Repository {
     }
 
     fn commit(&self, text: &str) -> String {
-        std::fs::write(self.0.join("deploy/web.toml"), text).unwrap();
+        self.commit_files(&[("deploy/web.toml", text)])
+    }
+
+    pub(crate) fn commit_files(&self, files: &[(&str, &str)]) -> String {
+        for (path, text) in files {
+            let file = self.0.join(path);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, text).unwrap();
+        }
         self.git("add -A");
         self.git("commit -q --allow-empty -m change");
         self.publish()
     }
+}
+
+/// A repository on a git server.
+pub(crate) struct Served {
+    pub(crate) repository: Repository,
+    url: String,
+    server: Child,
+}
+
+impl Served {
+    pub(crate) fn new(world: &World) -> Self {
+        let (directory, port) = (world.root().join("git"), free_port());
+        Self {
+            repository: Repository::new(&directory),
+            url: format!("git://127.0.0.1:{port}/shop"),
+            server: git_daemon(&directory, port, None),
+        }
+    }
+
+    pub(crate) async fn end(mut self) {
+        self.server.kill().await.unwrap();
+    }
+
+    /// Lets the project `shop` follow the directory `deploy`.
+    pub(crate) async fn follow(&self, world: &World, more: &[&str]) {
+        let line = [
+            "follow",
+            &self.url,
+            "--path=deploy",
+            "-p=shop",
+            "--every=1s",
+            "--detach",
+        ];
+        world.cli(0, &[&line, more].concat()).await.ok();
+    }
+}
+
+pub(crate) async fn store(world: &World, name: &str, value: &str) {
+    let secret = SetSecret {
+        project: "shop".into(),
+        name: name.into(),
+        base64: BASE64.encode(value.as_bytes()),
+        ..SetSecret::default()
+    };
+    world.client(0).set_secret(&secret).await.unwrap();
 }
 
 fn web(version: u32) -> String {
@@ -94,7 +149,7 @@ async fn state(world: &World, at: usize, holds: impl Fn(&FollowView) -> bool) ->
     .await
 }
 
-async fn fails_with(world: &World, at: usize, cause: &str) {
+pub(crate) async fn fails_with(world: &World, at: usize, cause: &str) {
     state(world, at, |it| {
         it.error.as_ref().is_some_and(|it| it.contains(cause))
     })
@@ -158,13 +213,7 @@ async fn a_project_follows_pushes_reverts_and_force_pushes_and_survives_its_poll
             .fails(1)
             .contains("cannot read the repository")
     );
-    let secret = SetSecret {
-        project: "shop".into(),
-        name: "git".into(),
-        base64: BASE64.encode(b"ann:secret\n"),
-        ..SetSecret::default()
-    };
-    world.client(0).set_secret(&secret).await.unwrap();
+    store(&world, "git", "ann:secret\n").await;
     assert!(world.cli(0, &follow).await.ok().contains(&first[..10]));
     runs(&world, 0, 1).await;
 
@@ -214,7 +263,7 @@ async fn a_project_follows_pushes_reverts_and_force_pushes_and_survives_its_poll
     repository.git("mv deploy/web.toml deploy/.keep");
     repository.git("commit -q -m empty");
     repository.publish();
-    fails_with(&world, at, "has no .yaml").await;
+    fails_with(&world, at, "has no Compose file, manifest or job file").await;
     server.kill().await.unwrap();
     fails_with(&world, at, "cannot read the repository").await;
     assert!(
@@ -290,6 +339,7 @@ async fn a_refused_commit_changes_nothing() {
 
     repository.commit(&(web(2).replace("web", "site") + "memory = '900GiB'"));
     fails_with(&world, 0, "memory").await;
+    fails_with(&world, 0, "job site").await;
     assert_unchanged().await;
 
     server.kill().await.unwrap();

@@ -105,11 +105,27 @@ impl Owner {
                 )
                 .into());
             }
-            Change::Edit(name, edit) => self.write_edit(&name, edit, ctx),
+            Change::Edit(name, edit) => {
+                if edit.run == Some(true) {
+                    self.declarations().check_not_restoring(&name)?;
+                }
+                self.write_edit(&name, edit, ctx)
+            }
         };
         self.carry_out(ctx);
         self.reply_when_declared(request, Reply::Done, keys, ctx);
         Ok(())
+    }
+
+    /// Undoes the commits that a node has applied after the end of their `follow`.
+    pub(super) fn correct_late_polls(&mut self, ctx: &mut Ctx<'_>) {
+        for apply in self.declarations().corrections(ctx.gossip) {
+            let mut writer = self.writer(&apply.project, ctx);
+            // The next sweep repeats a correction that is refused.
+            if writer.apply(apply).is_ok() {
+                self.write_rows(writer.rows, ctx);
+            }
+        }
     }
 
     /// Fails as the command would, and changes nothing.
@@ -210,6 +226,7 @@ impl Owner {
     ) -> Result<JobId, CommandError> {
         check_storage(ctx)?;
         self.declarations().check_space(3)?;
+        self.declarations().check_not_restoring(&name_of(&spec))?;
         let (name, at) = (name_of(&spec), self.writer(&spec.project, ctx).stamp.at);
         let (definition, mut edit) = match self.restarted_definition(&spec) {
             Some(definition) => (
@@ -288,6 +305,7 @@ impl Owner {
             current.filter(|it| goal.spec.partition == Partition::Stop && binds_grantors(it, ctx));
         let grantors = binding.map(|it| it.owners.clone()).unwrap_or_default();
         let checked = check_storage(ctx)
+            .and_then(|()| Ok(self.declarations().check_not_restoring(&name)?))
             .and_then(|()| check_feasible(&goal.spec, false, None, ctx))
             .and_then(|()| Ok(check_grantors(grantors, &goal.spec, ctx).map(drop)?))
             .and_then(|()| self.make_space(&goal.spec, ctx));

@@ -55,6 +55,7 @@ impl Owner {
     ) -> Result<(), CommandError> {
         normalize(&mut spec)?;
         self.check_not_scheduled(&spec)?;
+        self.check_keeps_stages(&spec)?;
         check_feasible(&spec, spec.replaces.is_some(), None, ctx)?;
         let stopped = stopped
             .and_then(|id| self.jobs.get(&id))

@@ -139,9 +139,11 @@ impl Manager<'_> {
     pub(super) fn begin_volume_use(&mut self, spec: &JobSpec) {
         let now = self.now;
         let date = self.gossip.date_at(now);
+        let without_backup = spec.volumes_listed(spec.volumes_without_backup());
         for name in &self.kept_by(spec) {
             self.update(name, |volume| {
                 volume.begin_use(spec.container.is_some(), date);
+                volume.record.is_without_backup = without_backup.contains(name);
                 volume.record.pinned = spec.is_pinned();
             });
             if let Some(sending) = self.volumes.copies.sending_mut(name) {

@@ -620,6 +620,17 @@ impl Manager<'_> {
         }
         self.split().2.push_rows(&news, from);
     }
+
+    pub(crate) fn adopt_import(&mut self, name: &str) -> Result<Reply, CommandError> {
+        self.adopt_volume(name)?;
+        let group = self.volumes.group_of(name);
+        let copies = group
+            .iter()
+            .flat_map(|name| self.volumes.all_copies_of(name));
+        let removals = copies.map(|copy| removal(copy, copy.term)).collect();
+        self.learn_copies(removals, None);
+        Ok(Reply::Done)
+    }
 }
 
 /// A removal has the time of its copy, so it spares a later one that this node does not know.

@@ -129,9 +129,7 @@ impl Worker {
         super::super::foreign::check_start(client, container).await?;
         let _pins = subpaths::resolve(client, shared.home.as_ref(), &self.name, container).await?;
         let container = &mut resolvers::ensure(&shared, client, container).await?;
-        let launch = &mut secrets::resolve(launch)
-            .map_err(StartError::Refused)?
-            .into_owned();
+        let launch = &mut secrets::resolve(launch, container).map_err(StartError::Refused)?;
         let address = self.own_address(container).await?;
         identity::fill_in(launch, container, address);
         let (mut body, unsupported) = create::body(launch, container, shared.origin(), client.can);

@@ -247,11 +247,12 @@ fn every_missing_value_is_an_error_if_values_are_required() {
     let path = |name: &str| directory.path().join(name).display().to_string();
     std::fs::write(path("bare.env"), "UNSET_A\n").unwrap();
     std::fs::write(path("refers.env"), "B=${UNSET_A}\n").unwrap();
+    let stored = crate::stored::StoredSecrets::default();
     let missing = |keys: &str| {
         let text = format!("services:\n  db:\n    image: db\n    {keys}\n");
         let asked = Asked {
             project: Some("shop"),
-            requires_values: true,
+            stored: Some(&stored),
             ..Asked::default()
         };
         match parse(&[(&path("compose.yaml"), &text)], asked) {
@@ -278,7 +279,10 @@ fn every_missing_value_is_an_error_if_values_are_required() {
     }
     assert_eq!(
         missing("env_file: db.env"),
-        [Missing::EnvFile(path("db.env"))]
+        [Missing::File {
+            path: path("db.env"),
+            secret: "db.env".to_owned()
+        }]
     );
     for keys in [
         "environment: {A: '${UNSET_A:-}${UNSET_A-a}${UNSET_A:+a}$$UNSET_A'}",
@@ -331,4 +335,66 @@ fn small_read_only_mounts_of_the_project_directory_are_uploaded() {
         };
         assert_eq!(found, expected, "{mount}");
     }
+}
+
+#[test]
+fn stored_secrets_fill_variables_and_files_and_are_marked_as_secret() {
+    let directory = tempfile::tempdir().unwrap();
+    let text = "services:
+  db:
+    image: db
+    command: serve --password ${PASSWORD} --port 1
+    healthcheck: {test: 'ping -a ${TOKEN}'}
+    environment: ['URL=pg://app:${PASSWORD}@db', PLAIN=public]
+    env_file: db/.env
+    labels: {widget.key: '${TOKEN}', title: db}
+    ports: ['${PORT}:80']
+    secrets: [key]
+    configs: [conf]
+secrets: {key: {file: ./key.pem}}
+configs: {conf: {content: 'password=${PASSWORD}'}}";
+    let values = [
+        ("PASSWORD", "hunter2"),
+        ("env", "TOKEN=swordfish\nPORT=8080"),
+        ("db.env", "ROOT=letmein"),
+        ("key", "pem"),
+    ];
+    let values = values.map(|(name, value)| (name.to_owned(), value.into()));
+    let stored = crate::stored::StoredSecrets::new(values.into());
+    let asked = Asked {
+        project: Some("shop"),
+        stored: Some(&stored),
+        ..Asked::default()
+    };
+    let file = directory.path().join("compose.yaml").display().to_string();
+    let desired = parse(&[(&file, text)], asked).unwrap();
+    let one = &desired.jobs[0];
+    let secret = one.secrets.iter().map(|secret| match &secret.place {
+        crate::desired_jobs::SecretPlace::Variable(name) => one.job.env[name].as_str(),
+        crate::desired_jobs::SecretPlace::File { dest, .. } => dest,
+    });
+    assert_eq!(
+        Vec::from_iter(secret),
+        [
+            "/conf",
+            "letmein",
+            "pg://app:hunter2@db",
+            "hunter2",
+            "ping -a swordfish",
+            "swordfish"
+        ]
+    );
+    assert_eq!(
+        one.job.command,
+        ["serve", "--password", "SEALED_WORD_0", "--port", "1"]
+    );
+    assert_eq!(one.job.labels["widget.key"], "SEALED_WORD_2");
+    assert_eq!(one.job.secrets, ["key,file=/run/secrets/key,mode=444"]);
+    assert_eq!(one.job.ports, ["8080:80"]);
+    let open = desired
+        .warnings
+        .iter()
+        .filter(|text| text.contains("unencrypted"));
+    assert!(matches!(Vec::from_iter(open)[..], [text] if text.contains("PORT is used in `ports`")));
+    assert_eq!(stored.hide("not swordfish"), "not [hidden]");
 }

@@ -81,13 +81,12 @@ impl<'a> Run<'a> {
         let apply = Apply {
             project: project.clone(),
             jobs: jobs.iter().map(|it| it.1.clone()).collect(),
-            unchanged: Vec::new(),
-            stopped: Vec::new(),
             prunes: restores.is_some(),
             provenance: Some(Provenance {
                 restores,
                 ..Provenance::default()
             }),
+            ..Apply::default()
         };
         let sent = (node, self.world.declare(node, Change::Apply(apply)));
         for number in self.numbers_in(&project) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use starling_api::{ApiError, NodeState, NodeView, VolumeKind, clipped, codes};
+use starling_backup::inventory::host_paths;
 use starling_backup::manifest::{Job, Manifest, Volume};
 use starling_engine::Engine;
 use starling_engine::declared::name_of;
@@ -11,7 +12,7 @@ use starling_sorted::SortedSet;
 use starling_spec::after::Condition;
 use starling_views::views;
 use starling_wire::NodeId;
-use starling_wire::declared::Transition;
+use starling_wire::declared::{RestoreState, Transition};
 use starling_wire::volumes::is_name;
 
 use super::{Restore, has_settings};
@@ -25,6 +26,8 @@ pub(super) struct Placement {
     pub(super) node: NodeId,
     node_name: String,
     pub(super) becomes_home: bool,
+    /// Whether it may replace existing data.
+    pub(super) replaces_data: bool,
 }
 
 impl Placement {
@@ -46,7 +49,7 @@ fn is_live(node: &NodeView) -> bool {
     matches!(node.state, NodeState::Alive | NodeState::Suspect)
 }
 
-impl Restore<'_> {
+impl Restore {
     /// Changes nothing in the cluster.
     pub(super) async fn plan(&mut self) -> Result<Vec<Placement>, ApiError> {
         self.progress.step("comparing with the cluster", 0);
@@ -103,8 +106,11 @@ impl Restore<'_> {
         let mut conflicts = BTreeSet::from_iter(secrets.iter().map(|it| format!("secret {it}")));
         let nodes = self.cluster.local.read(views::nodes).await?;
         self.map_nodes(&nodes)?;
-        let placements = self.place_volumes(&nodes, &mut conflicts).await?;
-        self.compare_jobs(&mut conflicts).await?;
+        let held = self.held_projects().await?;
+        let placements = self.place_volumes(&nodes, &held, &mut conflicts).await?;
+        let running = self.compare_jobs(&held, &mut conflicts).await?;
+        self.check_host_paths(&nodes, &running).await?;
+        self.pause_schedules(&running).await?;
         for own in self
             .cluster
             .list_projects()
@@ -169,7 +175,8 @@ impl Restore<'_> {
             (None, None, None) => {}
             (Some(project), None, None) => {
                 all.jobs.retain(|it| it.spec.0.project == *project);
-                if all.jobs.is_empty() {
+                all.follows.retain(|name, _| name == project);
+                if all.jobs.is_empty() && all.follows.is_empty() {
                     return Err(absent("project", project));
                 }
                 let specs = || all.jobs.iter().map(|it| &it.spec.0);
@@ -268,6 +275,10 @@ impl Restore<'_> {
             .jobs
             .extract_if(.., |it| it.is_waiting && !unrecorded(it).is_empty())
         {
+            // The first poll then applies the commit, with the job that this one waits for.
+            if let Some(followed) = self.manifest.follows.get_mut(&job.spec.0.project) {
+                followed.0.commit = None;
+            }
             self.result.problems.push(format!(
                 "job {}: it was still waiting for {} to succeed; apply the project's file",
                 job.name,
@@ -347,12 +358,10 @@ impl Restore<'_> {
     async fn place_volumes(
         &mut self,
         nodes: &[NodeView],
+        held: &BTreeSet<String>,
         conflicts: &mut BTreeSet<String>,
     ) -> Result<Vec<Placement>, ApiError> {
-        let (homes, journal) = (
-            self.cluster.list_volumes().await?.items,
-            self.cluster.local.backups.journal().restored,
-        );
+        let homes = self.cluster.list_volumes().await?.items;
         let (mut placements, mut volumes) = (Vec::<Placement>::new(), Vec::new());
         let specs = self.manifest.jobs.iter().map(|it| &it.spec.0);
         let pinned = Vec::from_iter(specs.filter(|it| it.is_pinned()));
@@ -390,6 +399,7 @@ impl Restore<'_> {
                 node: parse(&node.reference())?,
                 node_name: node.name.clone(),
                 becomes_home,
+                replaces_data: self.request.force || self.is_held(&volume, held),
                 volume,
             };
             if placements.iter().any(|it| {
@@ -416,17 +426,16 @@ impl Restore<'_> {
                     .has_data_on(placement.node, placement.volume.name.clone())
                     .await?
             {
-                if !self.request.force
-                    && journal.0 == self.manifest.id
-                    && journal.1.contains(&placement.journal_entry())
-                {
+                if !self.request.force && self.was_restored(&placement).await? {
                     self.result.notes.push(format!(
                         "{} was restored before, and keeps its data",
                         placement.label()
                     ));
                     continue;
                 }
-                conflicts.insert(format!("volume {}", placement.volume.name));
+                if !placement.replaces_data {
+                    conflicts.insert(format!("volume {}", placement.volume.name));
+                }
             }
             volumes.push(placement.volume.clone());
             placements.push(placement);
@@ -448,6 +457,97 @@ impl Restore<'_> {
         Ok(placements)
     }
 
+    /// The projects in which this restore had stopped services before the daemon's restart. No command has started them.
+    async fn held_projects(&self) -> Result<BTreeSet<String>, ApiError> {
+        let (backup, is_resumed) = (self.manifest.id.clone(), self.is_resumed);
+        let held = move |engine: &Engine| {
+            let marks = engine.declarations().restore_marks().filter(|(_, mark)| {
+                is_resumed && mark.backup == backup && mark.state == RestoreState::InProgress
+            });
+            marks.map(|(service, _)| service.name.0.clone()).collect()
+        };
+        self.cluster.local.read(held).await
+    }
+
+    fn is_held(&self, volume: &Volume, held: &BTreeSet<String>) -> bool {
+        let mut specs = self.manifest.jobs.iter().map(|job| &job.spec.0);
+        specs.any(|spec| held.contains(&spec.project) && spec.uses_volume(&volume.name))
+    }
+
+    /// Whether an unfinished restore of this backup has filled a volume, which has not been replaced since.
+    async fn was_restored(&self, placement: &Placement) -> Result<bool, ApiError> {
+        let (journal, name) = (self.cluster.local.backups.journal(), &placement.volume.name);
+        let (backup, volumes) = &journal.restored;
+        let is_same = journal.terms.get(name) == Some(&self.cluster.term_of(name).await?);
+        Ok(*backup == self.manifest.id
+            && volumes.contains(&placement.journal_entry())
+            && (is_same || self.is_resumed))
+    }
+
+    /// Keeps a job stopped if no node has its host paths. The runtime would create empty directories in their place.
+    async fn check_host_paths(
+        &mut self,
+        nodes: &[NodeView],
+        running: &BTreeSet<String>,
+    ) -> Result<(), ApiError> {
+        let jobs = self.manifest.jobs.iter();
+        let jobs = Vec::from_iter(
+            jobs.filter(|it| !it.is_stopped && !running.contains(&it.name))
+                .cloned(),
+        );
+        let paths = SortedSet::from_iter(jobs.iter().flat_map(|job| host_paths(&job.spec.0)));
+        let paths = Vec::from_iter(paths.into_iter().map(str::to_owned));
+        let (missing, _) = self.cluster.missing_on_nodes(&paths).await?;
+        for job in jobs {
+            let spec = &job.spec.0;
+            let fitting = nodes
+                .iter()
+                .filter(|node| spec.constraints.iter().all(|it| it.met_by(&node.labels)));
+            let lacking = fitting
+                .filter_map(|node| missing.get(&node.id))
+                .map(|missing| host_paths(spec).find(|path| missing.contains(*path)));
+            let Some(&[path, ..]) = lacking.collect::<Option<Vec<_>>>().as_deref() else {
+                continue;
+            };
+            let cause = format!("no node has its host path {path}, which backups do not cover");
+            if job.undeclared.is_some() {
+                self.skip_jobs(&cause, |other| other == spec);
+                continue;
+            }
+            let cause = format!(
+                "{cause}; put that back, and run `starling start {}`",
+                job.name
+            );
+            self.result
+                .problems
+                .push(format!("job {}: {cause}", job.name));
+            self.stopped
+                .insert(name_of(spec), RestoreState::Failed(cause));
+        }
+        Ok(())
+    }
+
+    /// Pauses the schedules unless this cluster writes the backups. Otherwise the original may still run them.
+    async fn pause_schedules(&mut self, running: &BTreeSet<String>) -> Result<(), ApiError> {
+        let plan = self.cluster.stored_settings().await?.map(|it| it.plan);
+        if plan.is_some_and(|plan| plan.target == self.repository.access.id() && !plan.is_paused) {
+            return Ok(());
+        }
+        let mut has_paused = false;
+        for job in &self.manifest.jobs {
+            if job.spec.0.schedule.is_some() && !job.is_stopped && !running.contains(&job.name) {
+                self.stopped
+                    .entry(name_of(&job.spec.0))
+                    .or_insert(RestoreState::Paused);
+                has_paused = true;
+            }
+        }
+        self.result.notes.extend(has_paused.then(|| {
+            "schedules are paused; `starling backup resume` starts all of them, and `starling start JOB` one".to_owned()
+        }));
+        Ok(())
+    }
+
     fn is_on_each_node(&self, volume: &Volume) -> bool {
         let mut users = self
             .manifest
@@ -467,7 +567,12 @@ impl Restore<'_> {
         })
     }
 
-    async fn compare_jobs(&mut self, conflicts: &mut BTreeSet<String>) -> Result<(), ApiError> {
+    /// Returns the names of the backup's jobs that run in the cluster.
+    async fn compare_jobs(
+        &mut self,
+        held: &BTreeSet<String>,
+        conflicts: &mut BTreeSet<String>,
+    ) -> Result<BTreeSet<String>, ApiError> {
         let running = self.cluster.jobs().await?.items;
         let (jobs, force) = (std::mem::take(&mut self.manifest.jobs), self.request.force);
         // With --force the data returns to the time of the backup, so later results no longer count.
@@ -491,10 +596,13 @@ impl Restore<'_> {
             });
             Vec::from_iter(compared)
         };
+        let mut names_running = BTreeSet::new();
         for (is_same, job) in self.cluster.local.read(compare).await? {
             let is_running = running.iter().any(|it| {
                 !it.state.is_over() && (it.qualified_name() == job.name || it.id == job.name)
             });
+            names_running.extend(is_running.then(|| job.name.clone()));
+            let is_held = held.contains(&job.spec.0.project);
             let names = self.manifest.volumes.iter().map(|it| &it.name);
             let replaced = SortedSet::from_iter(names.filter(|it| job.spec.0.uses_volume(it)));
             let has_several = replaced.len() > 1;
@@ -510,6 +618,11 @@ impl Restore<'_> {
                     .result
                     .notes
                     .push(format!("job {} is running, and stays as it is", job.name)),
+                Some(false) if self.is_resumed && !is_held => self.result.problems.push(format!(
+                    "job {}: the cluster has another definition of it",
+                    job.name
+                )),
+                _ if is_held => self.manifest.jobs.push(job),
                 Some(true) if !force => self
                     .result
                     .notes
@@ -520,6 +633,6 @@ impl Restore<'_> {
                 }
             }
         }
-        Ok(())
+        Ok(names_running)
     }
 }

@@ -7,7 +7,7 @@ use starling_sorted::SortedSet;
 use starling_wire::job::MAX_COUNT;
 use starling_wire::sizing::Staging;
 use starling_wire::update_options::{PROMOTION_WAIT, UpdateOptions};
-use starling_wire::{JobId, NodeId, SpecError, UpdateProgress};
+use starling_wire::{JobId, JobSpec, NodeId, SpecError, UpdateProgress};
 
 use super::rollout::{Scope, Step, has_passed};
 use crate::context::Ctx;
@@ -147,6 +147,26 @@ impl Owner {
         for job in before.into_iter().chain([id]) {
             self.fill(job, ctx);
         }
+    }
+
+    /// Refuses a restart of an update that has stages left, which would put its version on all tasks.
+    pub(in crate::owner) fn check_keeps_stages(&self, spec: &JobSpec) -> Result<(), SpecError> {
+        let before = spec.replaces.and_then(|id| self.jobs.get(&id));
+        let skips =
+            spec.update_options().is_some_and(UpdateOptions::has_stages) && spec.stages().is_none();
+        let is_staged =
+            |job: &&Job| job.is_updating() && !job.update.given_up && job.spec.stages().is_some();
+        let Some(job) = before.filter(is_staged).filter(|_| skips) else {
+            return Ok(());
+        };
+        let name = text::job_name(job.id, &job.spec);
+        Err(SpecError::new(
+            "job",
+            format!("{name} is in a staged update, and a restart would skip its stages"),
+            format!(
+                "run `starling promote {name}` or `starling rollback {name}` first, or restart single tasks"
+            ),
+        ))
     }
 
     /// Waits for the promotion of a stage whose tasks are all ready.
