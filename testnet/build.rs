@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The first needs glibc 2.36, and the second LLVM's linker. Together they save about 4 MB of `starling`.
-const COMPACT_LINKING: [&str; 2] = ["-Wl,-z,pack-relative-relocs", "-Wl,--icf=all"];
+const COMPACT_LINKING: [&str; 3] = ["-Wl,-z,pack-relative-relocs", "-Wl,--icf=all", "-Wl,-O2"];
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -23,7 +23,7 @@ pub const TLS_PREFIX: &str = "tls:";
 /// The start of the name of a secret with the credentials of a registry. Only container runtimes get it.
 pub const REGISTRY_PREFIX: &str = "registry:";
 /// The prefix of a secret variable that a container does not get. Its value replaces each word of the command, the entry
-/// point and the health check, and each value of a label, that equals the variable's name.
+/// point and the health check, each value of a label, and the mount options of a share, that equal the variable's name.
 pub const SEALED_WORD: &str = "SEALED_WORD_";
 /// The secret with the settings of backups. No job can refer to it, and `secret set` refuses the colon.
 pub const BACKUP_SETTINGS: &str = "backup:settings";

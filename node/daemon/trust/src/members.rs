@@ -284,7 +284,7 @@ fn recovery_signer(
     let seed = seed.filter(|seed| state.roster.recovery_keys().contains(&public_key(seed)));
     seed.map(|seed| Ed25519::from_seed(&seed)).ok_or_else(|| {
         ApiError::new(codes::FORBIDDEN, "this is not the cluster's recovery key")
-            .with_remedy("use the whole line that `starling recovery-key` wrote last; if that replaced a lost key, somebody may have used the lost one since")
+            .with_remedy("use the whole line that `starling recovery-key` wrote last; if that replaced a lost key, a later use of the lost one has voided it")
     })
 }
 

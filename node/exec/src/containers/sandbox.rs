@@ -10,7 +10,7 @@ use starling_wire::options::ContainerOptions;
 use starling_wire::{Container, HealthCheck, Runtime};
 
 use super::client::{RuntimeClient, StartError};
-use super::{mounts, storage};
+use super::{mounts, secrets, storage};
 
 /// The name of the program in the sandbox's root directory.
 const PROGRAM: &str = "starling-sandbox";
@@ -73,6 +73,7 @@ pub(super) fn launch(task: &Launch, main: &Container) -> Launch {
     Launch {
         user: Some("0:0".to_owned()),
         dir: Some("/".to_owned()),
+        env: secrets::of_shares(task, main),
         note: task.note.clone(),
         ..task.for_member(container)
     }
@@ -242,7 +243,40 @@ fn program(arch: &str) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use starling_wire::options::Storage;
+
     use super::*;
+
+    #[test]
+    fn a_share_is_mounted_with_its_sealed_options_which_no_label_has() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "password=hunter2").unwrap();
+        let share = |options: &str| Storage::Remote {
+            kind: "cifs".to_owned(),
+            device: "//nas/films".to_owned(),
+            options: options.to_owned(),
+        };
+        let mut main = Container::default();
+        ContainerOptions::edit(&mut main.runtime.labels, |options| {
+            options
+                .storage
+                .insert("films".to_owned(), share("SEALED_WORD_SHARE_1"))
+        });
+        let variables = ["SEALED_WORD_SHARE_1", "PASSWORD"];
+        let task = Launch {
+            env: variables
+                .map(|name| secrets::secret_variable(name, file.path()))
+                .into(),
+            ..crate::containers::tests::launch()
+        };
+        let sandbox = launch(&task, &main);
+        assert_eq!(sandbox.env.len(), 1);
+        let mut container = sandbox.container.as_deref().unwrap().clone();
+        let options = secrets::with_shares(&sandbox, &container).unwrap();
+        assert_eq!(options.storage["films"], share("password=hunter2"));
+        let resolved = secrets::resolve(&sandbox, &mut container).unwrap();
+        assert!(!format!("{resolved:?}{container:?}").contains("hunter2"));
+    }
 
     #[test]
     fn the_code_follows_the_headers() {

@@ -203,12 +203,17 @@ pub(super) fn add(
     secrets
 }
 
-/// Parses permissions in a YAML octal form: `0440`, `0o440` or `"0440"`.
+/// Parses permissions in a YAML octal form: `0440`, `0o440` or `"0440"`. A decimal number such as `493` is accepted if it
+/// cannot be an octal one that lacks its zero.
 fn octal(node: &Node) -> Result<String, Fault> {
     let text = scalar(node)?;
-    let digits = text.strip_prefix("0o").unwrap_or(&text);
-    match u32::from_str_radix(digits, 8) {
-        Ok(mode) if mode <= 0o777 && text.starts_with('0') => Ok(format!("{mode:o}")),
+    let mode = match text.strip_prefix('0') {
+        Some(_) => u32::from_str_radix(text.strip_prefix("0o").unwrap_or(&text), 8).ok(),
+        None if text.contains(['8', '9']) => text.parse().ok(),
+        None => None,
+    };
+    match mode {
+        Some(mode) if mode <= 0o777 => Ok(format!("{mode:o}")),
         _ => Err(Fault::new(
             node.line,
             format!("`{text}`: expected permissions in octal, for example 0440"),

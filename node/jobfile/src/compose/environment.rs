@@ -29,7 +29,8 @@ pub(super) fn variables(
 ) -> Merged {
     let inherit = |line, name: &str| {
         let value = context.inherited(line, name);
-        if value.is_none() {
+        // No shell can set a name such as `data:/data`, so Compose omits it everywhere.
+        if value.is_none() && !name.contains([':', '/']) {
             problems.lack(line, Missing::Variable(name.to_owned()));
             problems.check(context.check_unset(line, name));
         }

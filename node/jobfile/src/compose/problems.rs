@@ -118,7 +118,8 @@ impl Problems {
         } else if let Some(remedy) = keys::find(&keys::REMEDIES, path) {
             self.refuse(at, format!("`{path}` is not supported; {remedy}"));
         } else if !keys::is_descriptive(path) {
-            self.refuse(at, unknown(key, node, path).text);
+            let text = unknown(key, node, path).text;
+            self.refuse(at, format!("{text}, or accept that with `--ignore {path}`"));
         }
     }
 }

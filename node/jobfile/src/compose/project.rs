@@ -43,6 +43,9 @@ pub(super) fn jobs(
     for definition in sections.into_iter().flat_map(Section::iter_mut) {
         problems.append(definition.take_problems());
     }
+    if let Some(sealing) = &context.sealing {
+        sealing.warn_of_open_definitions(&model, problems);
+    }
     let (chosen, mut absent) = choose(take(&mut model.services), asked, context, problems);
     if model.is_incomplete || !context.budget.holds() {
         // Any further error could be a consequence of the missing file.

@@ -1,7 +1,7 @@
 //! Follows the values of stored secrets through a project's files, and keeps them out of its jobs.
 //!
-//! A variable, a word of a command or a label that has such a value becomes a secret of its own. The cluster must read the
-//! values of other keys, such as `ports`, so those get a warning.
+//! A variable, a word of a command, a label or the mount options of a share that has such a value becomes a secret of its
+//! own. The cluster must read the values of other keys, such as `ports`, so those get a warning.
 
 use std::cell::RefCell;
 use std::mem::replace;
@@ -9,10 +9,12 @@ use std::path::{Path, PathBuf};
 
 use starling_api::clipped;
 use starling_sorted::{SortedMap, SortedSet};
+use starling_spec::options::{ContainerOptions, Storage};
 use starling_spec::secrets::SEALED_WORD;
 
 use super::VARIABLES;
 use super::env_file::is_present;
+use super::load::{Definition, Model};
 use super::problems::Problems;
 use super::service::Service;
 use super::yaml::{Node, Value};
@@ -157,6 +159,7 @@ impl Sealing {
             .iter()
             .filter(|(name, value)| self.is_secret_pair(name, value));
         let mut variables = Vec::from_iter(variables.map(|(name, _)| name.clone()));
+        let mut options = ContainerOptions::of(&job.labels);
         let mut words = Vec::new();
         let lists = [
             ("command", Some(&mut job.command)),
@@ -182,12 +185,24 @@ impl Sealing {
                 words.push(value);
             }
         }
-        for (number, word) in words.into_iter().enumerate() {
-            let variable = format!("{SEALED_WORD}{number}");
+        let numbered = words.into_iter().enumerate();
+        let numbered = numbered.map(|(number, word)| (format!("{SEALED_WORD}{number}"), word));
+        // The services of a group share their volumes, so these names must not depend on the service.
+        let of_shares = options
+            .storage
+            .iter_mut()
+            .filter_map(|(name, storage)| match storage {
+                Storage::Remote { options, .. } if self.is_secret(options) => {
+                    Some((format!("{SEALED_WORD}SHARE_{name}"), options))
+                }
+                _ => None,
+            });
+        for (variable, word) in numbered.chain(of_shares) {
             job.env
                 .insert(variable.clone(), replace(word, variable.clone()));
             variables.push(variable);
         }
+        options.write(&mut job.labels);
         secrets.extend(variables.into_iter().map(|variable| InlineSecret {
             name: format!("{}.{variable}", key.text),
             step: String::new(),
@@ -195,17 +210,27 @@ impl Sealing {
         }));
     }
 
+    /// Warns of the secrets in networks and volumes, except in the mount options of a file server.
+    pub(super) fn warn_of_open_definitions(&self, model: &Model, problems: &mut Problems) {
+        for (key, section) in [("networks", &model.networks), ("volumes", &model.volumes)] {
+            for Definition { node, .. } in section.iter() {
+                let options = node.get("driver_opts").and_then(|options| options.get("o"));
+                let sealed = options.map(|node| self.sources(node)).unwrap_or_default();
+                let open = self
+                    .sources(node)
+                    .into_iter()
+                    .filter(|source| !sealed.contains(source));
+                warn_of_open_values(node.line, key, open.collect(), problems);
+            }
+        }
+    }
+
     fn warn_of_open_keys(&self, service: &Service<'_>, problems: &mut Problems) {
         let Value::Map(keys) = &service.node.value else {
             return;
         };
         let mut warn = |key: &str, sources: Sources| {
-            for (name, _) in sources {
-                let text = format!(
-                    "the secret {name} is used in `{key}`, so the job has its value unencrypted"
-                );
-                problems.warn(service.line(key), text);
-            }
+            warn_of_open_values(service.line(key), key, sources, problems);
         };
         for (key, node) in keys {
             if !SEALED_KEYS.contains(&&*key.text) {
@@ -223,6 +248,14 @@ impl Sealing {
                 .or_else(|| texts.get(&format!("{name}={value}")));
             warn("labels", sources.cloned().unwrap_or_default());
         }
+    }
+}
+
+fn warn_of_open_values(line: usize, key: &str, sources: Sources, problems: &mut Problems) {
+    for (name, _) in sources {
+        let text =
+            format!("the secret {name} is used in `{key}`, so the job has its value unencrypted");
+        problems.warn(line, text);
     }
 }
 

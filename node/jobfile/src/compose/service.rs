@@ -136,7 +136,7 @@ pub(super) fn service<'a>(
     }
     service.job.labels = environment::labels(node, file_context, problems);
     templates::apply(&mut service, problems);
-    finish(&mut service, problems);
+    finish(&mut service, file_context, problems);
     // Labels that the file sets itself, as an exported job has them, remain.
     let mut options = BTreeMap::new();
     service.options.write(&mut options);
@@ -145,7 +145,7 @@ pub(super) fn service<'a>(
 }
 
 /// Applies the rules that involve several keys.
-fn finish(service: &mut Service<'_>, problems: &mut Problems) {
+fn finish(service: &mut Service<'_>, file_context: &FileContext<'_>, problems: &mut Problems) {
     let name = service.key;
     let job = &mut service.job;
     match (&job.image, &mut service.build) {
@@ -162,11 +162,15 @@ fn finish(service: &mut Service<'_>, problems: &mut Problems) {
         (Some(image), Some(build)) => {
             build.is_named = true;
             build.only_if_missing = !service.always_built;
-            if !is_remote(&build.context) && !Path::new(&build.context).exists() {
-                let text = format!(
-                    "`build` has no effect: {} does not exist; using the image {image}",
-                    build.context
-                );
+            let obstacle = if file_context.sealing.is_some() && build.only_if_missing {
+                Some("a followed project builds nothing".to_owned())
+            } else if !is_remote(&build.context) && !Path::new(&build.context).exists() {
+                Some(format!("{} does not exist", build.context))
+            } else {
+                None
+            };
+            if let Some(obstacle) = obstacle {
+                let text = format!("`build` has no effect: {obstacle}; using the image {image}");
                 problems.warn(name.line, text);
                 service.build = None;
             }

@@ -129,6 +129,7 @@ impl Worker {
         super::super::foreign::check_start(client, container).await?;
         let _pins = subpaths::resolve(client, shared.home.as_ref(), &self.name, container).await?;
         let container = &mut resolvers::ensure(&shared, client, container).await?;
+        let options = secrets::with_shares(launch, container).map_err(StartError::Refused)?;
         let launch = &mut secrets::resolve(launch, container).map_err(StartError::Refused)?;
         let address = self.own_address(container).await?;
         identity::fill_in(launch, container, address);
@@ -138,7 +139,7 @@ impl Worker {
         }
         match self.role {
             Role::Only => {}
-            Role::Sandbox => sandbox::offer(&mut body, &container.options()),
+            Role::Sandbox => sandbox::offer(&mut body, &options),
             Role::Main | Role::Step => sandbox::join(client, &mut body, container, &leader),
         }
         for what in unsupported {

@@ -398,3 +398,72 @@ configs: {conf: {content: 'password=${PASSWORD}'}}";
     assert!(matches!(Vec::from_iter(open)[..], [text] if text.contains("PORT is used in `ports`")));
     assert_eq!(stored.hide("not swordfish"), "not [hidden]");
 }
+
+/// Parses a followed project whose only secret is `PASSWORD`.
+fn followed(text: &str) -> DesiredJobs {
+    let directory = tempfile::tempdir().unwrap();
+    let values = [("PASSWORD".to_owned(), "hunter2".into())];
+    let stored = crate::stored::StoredSecrets::new(values.into());
+    let asked = Asked {
+        project: Some("shop"),
+        stored: Some(&stored),
+        ..Asked::default()
+    };
+    let file = directory.path().join("compose.yaml").display().to_string();
+    parse(&[(&file, text)], asked).unwrap()
+}
+
+#[test]
+fn the_mount_options_of_a_share_are_sealed_and_its_other_keys_get_a_warning() {
+    let text = "services:
+  web: {image: web, volumes: ['films:/films', 'cache:/cache']}
+volumes:
+  films: {driver_opts: {type: cifs, device: //nas/films, o: 'password=${PASSWORD}'}}
+  cache: {}";
+    let desired = followed(text);
+    let one = &desired.jobs[0];
+    let crate::desired_jobs::SecretPlace::Variable(word) = &one.secrets[0].place else {
+        panic!("the secret is a file");
+    };
+    assert_eq!(one.job.env[word], "password=hunter2");
+    let labels = format!("{:?}", one.job.labels);
+    assert!(
+        labels.contains(word) && !labels.contains("hunter2"),
+        "{labels}"
+    );
+    assert!(!desired.warnings.concat().contains("unencrypted"));
+
+    let desired = followed(&text.replace("cache: {}", "cache: {name: '${PASSWORD}'}"));
+    assert!(
+        desired
+            .warnings
+            .concat()
+            .contains("PASSWORD is used in `volumes`")
+    );
+}
+
+#[test]
+fn a_followed_service_uses_its_image_unless_it_must_always_be_built() {
+    let text = "services: {web: {image: web, build: .}}";
+    let desired = followed(text);
+    assert!(desired.jobs[0].build.is_none());
+    assert!(desired.warnings.concat().contains("builds nothing"));
+    let desired = followed(&text.replace("build:", "pull_policy: build, build:"));
+    assert!(desired.jobs[0].build.is_some());
+}
+
+#[test]
+fn a_decimal_mode_and_a_misplaced_mount_are_read_as_compose_reads_them() {
+    let desired = followed(
+        "services:
+  web: {image: web, environment: ['data:/data'], configs: [{source: run, mode: 493}]}
+configs: {run: {content: x}}",
+    );
+    let job = &desired.jobs[0].job;
+    assert!(job.env.is_empty());
+    assert!(
+        serde_json::to_string(&job.files)
+            .unwrap()
+            .contains(r#""mode":"755""#)
+    );
+}

@@ -11,7 +11,9 @@ use crate::world::{SOON, World, until};
 
 async fn applied(world: &World, commit: &str) {
     state(world, 0, |view| {
-        view.commit.as_deref() == Some(commit) && view.error.is_none()
+        view.commit.as_deref() == Some(commit)
+            && view.polled_at_ms.is_some()
+            && view.error.is_none()
     })
     .await;
 }
