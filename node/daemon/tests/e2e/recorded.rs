@@ -134,7 +134,8 @@ async fn the_backup_of_0_4_0_is_restored() {
     gives_the_answers(&world, "0.4.0", is_restored).await;
     let web = world.job_when(0, "web", |job| job.summary.running == 2);
     assert_eq!(web.await.spec.command, ["sleep", "2000000"]);
-    let cleanup = world.client(0).job("cleanup").await.unwrap();
+    world.cli(0, &["backup", "resume"]).await.ok();
+    let cleanup = world.job_when(0, "cleanup", |_| true).await;
     assert_eq!(cleanup.spec.schedule.as_deref(), Some("0 3 29 2 *"));
     world.end().await;
 }

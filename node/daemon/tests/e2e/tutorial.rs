@@ -122,6 +122,17 @@ async fn pull_the_plug(
     survivor
 }
 
+/// Starts the machine that `survivor` has outlived.
+async fn switch_on(world: &mut World, network: &TestNetwork, survivor: usize) {
+    let home = (survivor + NODES - 1) % NODES;
+    network.reconnect(home).unwrap();
+    world.boot(home).await;
+    let name = world.member(home).name.clone();
+    world
+        .node_when(survivor, &name, SOON, |node| node.state == NodeState::Alive)
+        .await;
+}
+
 /// Follows a page of docs/start, and returns the responses that the app gave after the power failure.
 pub(crate) async fn follow(
     page: &str,
@@ -146,6 +157,7 @@ pub(crate) async fn follow(
                 at = pull_the_plug(world, network, volume, &end_containers).await;
                 failed_over = true;
             }
+            Some("switch it on") => switch_on(world, network, at).await,
             Some(other) => panic!("the tutorial has the unknown directive `{other}`"),
         }
         let output = shell_on(world, network, at, &step.commands).await;

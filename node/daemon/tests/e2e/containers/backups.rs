@@ -191,7 +191,7 @@ async fn a_database_is_restored_from_s3() {
 }
 
 #[tokio::test]
-async fn a_daemon_that_is_killed_during_a_restore_leaves_no_part_of_a_volume() {
+async fn a_daemon_that_is_killed_during_a_restore_replaces_the_part_by_the_whole_volume() {
     let Some(runtime) = PrivateRuntime::empty()
         .await
         .filter(|_| has_programs(&["restic"]))
@@ -236,8 +236,10 @@ async fn a_daemon_that_is_killed_during_a_restore_leaves_no_part_of_a_volume() {
     world.fleet.kill(0, false);
     assert_ne!(crate::world::finish(restore).await.code, 0);
     world.boot(0).await;
-    until_true("the part is deleted", SOON, || !table.exists()).await;
-    world.cli(0, &arguments).await.ok();
+    let is_whole = || fs::read(&table).is_ok_and(|bytes| bytes == data);
+    until_true("the restore starts again", SOON, is_whole).await;
+    // A backup waits for the end of a restore.
+    world.cli(0, &["backup", "now"]).await.ok();
     world.fleet.kill(0, false);
     world.boot(0).await;
     world
@@ -303,6 +305,7 @@ async fn all_names_of_an_image_are_restored_also_that_of_a_finished_job() {
     for name in ["migrate:1", "one:1", &built, "app"] {
         assert_eq!(id(&runtime, name), own, "{name}");
     }
+    new.cli(0, &["backup", "resume"]).await.ok();
     let plan = new
         .cli(0, &["plan", "-f", file.to_str().unwrap()])
         .await
