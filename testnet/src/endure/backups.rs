@@ -70,34 +70,37 @@ pub(super) async fn tidy_up(access: &Access) {
     }
 }
 
+/// The running instances that a restore must bring back.
+pub(super) fn compared(access: &Access) -> Vec<(String, u32)> {
+    let mut all = instances(&access.root);
+    all.retain(|(role, _)| COMPARED.contains(&&**role));
+    all
+}
+
 /// Destroys the cluster, and restores its backups on a new node. Each must have the writes from before its start that the
 /// database still had in the end.
 pub(super) async fn judge(
     lab: &mut Lab,
     backups: &[Backup],
     writes: &[Write],
+    before: &[(String, u32)],
 ) -> Result<Violations, BenchError> {
     let (access, mut found) = (lab.access.clone(), Violations::new());
-    let compared = || {
-        let mut all = instances(&access.root);
-        all.retain(|(role, _)| COMPARED.contains(&&**role));
-        all
-    };
     let rows = numbers(&access.get(0, "db", "/all", 5).await.unwrap_or_default());
-    let (before, follows) = (compared(), followed(&access).await);
+    let follows = followed(&access).await;
     lab.start_anew().await?;
     if !access.order(0, "restore backup.key").await {
         found.insert(
             "restore".into(),
             "the last backup is not restored whole".into(),
         );
-    } else if until("the jobs run", async || compared() == before)
+    } else if until("the jobs run", async || compared(&access) == before)
         .await
         .is_err()
     {
         found.insert(
             "restored-jobs".into(),
-            format!("{:?} run instead of {before:?}", compared()),
+            format!("{:?} run instead of {before:?}", compared(&access)),
         );
     } else if followed(&access).await != follows {
         found.insert(

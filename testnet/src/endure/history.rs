@@ -25,6 +25,7 @@ use crate::bench::find_exe;
 
 /// Maximum time after the last repair until the cluster matches the model.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(75);
+const SECRET_REMEDY: &str = "store the right value with `starling secret set data/pw`";
 
 #[derive(Default, Serialize)]
 struct Report {
@@ -159,7 +160,7 @@ impl History {
             }
             Ok::<_, BenchError>(self.settle(&user).await)
         };
-        let unsettled = tokio::select! {
+        let (unsettled, instances) = tokio::select! {
         unsettled = rounds => unsettled?,
         never = observers::write(&user.access, &mut writes) => never,
         never = observers::watch_status(&user, &mut found) => never,
@@ -176,7 +177,7 @@ impl History {
                 .map_err(BenchError::io("cannot save the state"))?;
         }
         if found.is_empty() {
-            found = backups::judge(&mut self.lab, &model.backups, &writes).await?;
+            found = backups::judge(&mut self.lab, &model.backups, &writes, &instances).await?;
         }
         self.report.backups = model.backups.len();
         (
@@ -218,8 +219,8 @@ impl History {
         Ok(())
     }
 
-    /// Waits until the cluster matches the model twice in a row. Returns the last differences.
-    async fn settle(&self, user: &User) -> Violations {
+    /// Waits until the cluster matches the model twice in a row. Returns the last differences, and the instances that ran.
+    async fn settle(&self, user: &User) -> (Violations, Vec<(String, u32)>) {
         let (access, model, deadline) = (
             &user.access,
             user.model.borrow().clone(),
@@ -232,7 +233,13 @@ impl History {
         let (mut matches, mut is_backed_up) = (0, false);
         loop {
             sleep(Duration::from_secs(4)).await;
+            let instances = backups::compared(access);
             let mut found = judge::present(access, &model).await;
+            // Two changes that did not see each other need the user's decision, for which `status` asks.
+            let alarm = found.get("false-alarm");
+            if model.secret_changes > 1 && alarm.is_some_and(|text| text.contains(SECRET_REMEDY)) {
+                access.order(0, "secret set data/pw --file secret").await;
+            }
             // The last backup must have the final versions. It also ends the alarm of a failed one.
             if found
                 .keys()
@@ -246,13 +253,15 @@ impl History {
                     "no backup was complete and confirmed".into(),
                 );
             }
-            matches = if found.keys().all(|it| it == "diverged") {
+            // A replica that is being moved runs twice for a moment.
+            let is_steady = instances == backups::compared(access);
+            matches = if is_steady && found.keys().all(|it| it == "diverged") {
                 matches + 1
             } else {
                 0
             };
             if matches == 2 || (matches == 0 && Instant::now() > deadline) {
-                return found;
+                return (found, instances);
             }
         }
     }

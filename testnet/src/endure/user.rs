@@ -35,6 +35,8 @@ pub(super) struct State {
 
 #[derive(Clone, Default)]
 pub(super) struct Model {
+    /// The number of times that the secret was changed during a fault.
+    pub(super) secret_changes: u32,
     pub(super) jobs: SortedMap<&'static str, SortedSet<State>>,
     /// The versions of the acknowledged batch jobs.
     pub(super) batches: Vec<u32>,
@@ -278,7 +280,10 @@ git -c user.name=endure -c user.email=endure@localhost commit -qm "$0""#;
                 self.change(at, "down shop", shop, |it| State { runs: false, ..it })
                     .await
             }
-            18 => self.set_secret(at, version).await?,
+            18 => {
+                self.model.borrow_mut().secret_changes += 1;
+                self.set_secret(at, version).await?
+            }
             19 => access.get(node, "nap", "/", 5).await.is_some(),
             20..22 => {
                 access
