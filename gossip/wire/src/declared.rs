@@ -191,7 +191,7 @@ impl Revision {
 /// The findings of the poll that has applied a commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PollRecord {
-    /// Identifies the project's files and secrets. A commit with the same inputs changes nothing.
+    /// Identifies the project's files and secrets, as `FILES/SECRETS`. A commit with the same inputs changes nothing.
     pub inputs: String,
     /// The [keys](StaticHash::key_of) of the jobs that commits have defined, and not yet removed.
     pub defined: Vec<u32>,
@@ -200,20 +200,66 @@ pub struct PollRecord {
     pub warnings: Vec<String>,
     /// The reason why the commit was undone. It is not tried again until its inputs change.
     pub failure: Option<String>,
-    /// Whether the revision is that of a backup. It stays until the head's inputs differ from `inputs`.
-    pub is_restored: bool,
-    /// Whether `inputs` are still those of the backup, because the cluster has not seen the head yet.
-    pub awaits_head: bool,
+    /// Set if the revision is that of a backup. `inputs` are then those of the head that it stands for.
+    pub hold: Option<Hold>,
+}
+
+/// How a restored project relates to the head of its repository.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Hold {
+    /// No poll has read the head yet. The inputs are still those of the backup.
+    Unseen,
+    /// The head has the backup's files. No poll has seen the versions that the restore has given to the secrets.
+    UnseenSecrets,
+    /// The head has the backup's files, so a new value of a secret can be deployed.
+    SameFiles,
+    /// The head has other files, which only a later commit may deploy.
+    OtherFiles,
 }
 
 impl PollRecord {
-    /// Lets the record of a backup stand for a head with these inputs.
-    pub fn hold_against(&mut self, inputs: String) {
-        if self.inputs != inputs {
-            let text = "the project runs as in a backup, and differs from its repository; the next commit that changes it, or another `starling follow`, ends that";
-            self.warnings = vec![text.to_owned()];
+    fn has_files_of(&self, head: &str) -> bool {
+        self.inputs.split('/').next() == head.split('/').next()
+    }
+
+    /// Makes a backup's record that of a restored project. `last` is the cluster's own record.
+    pub fn restore(&mut self, last: Option<&Self>) {
+        if self.hold == Some(Hold::OtherFiles) {
+            // These were the inputs of a head that did not run.
+            self.inputs.clear();
         }
-        (self.inputs, self.awaits_head) = (inputs, false);
+        (self.hold, self.failure) = (Some(Hold::Unseen), None);
+        if let Some(last) = last.filter(|last| last.hold != Some(Hold::Unseen)) {
+            self.note_head(&last.inputs);
+            if self.hold == Some(Hold::SameFiles) {
+                self.hold = Some(Hold::UnseenSecrets);
+            }
+        }
+    }
+
+    /// Records the inputs of the first head after a restore. Returns whether that has changed the record.
+    pub fn note_head(&mut self, head: &str) -> bool {
+        self.hold = match (self.hold, self.has_files_of(head)) {
+            (Some(Hold::Unseen | Hold::UnseenSecrets), true) => Some(Hold::SameFiles),
+            (Some(Hold::Unseen), false) => {
+                let text = "the project runs as in a backup, and differs from its repository; the next commit that changes it, or another `starling follow`, ends that";
+                self.warnings = vec![text.to_owned()];
+                Some(Hold::OtherFiles)
+            }
+            _ => return false,
+        };
+        head.clone_into(&mut self.inputs);
+        true
+    }
+
+    /// Whether a restore keeps a head with these inputs from being applied.
+    pub fn is_held_against(&self, head: &str) -> bool {
+        match self.hold {
+            None => false,
+            Some(Hold::Unseen) => true,
+            Some(Hold::SameFiles) => self.inputs == head,
+            Some(Hold::UnseenSecrets | Hold::OtherFiles) => self.has_files_of(head),
+        }
     }
 }
 
@@ -318,5 +364,35 @@ pub enum DeclaredMessage {
 impl From<DeclaredMessage> for JobMessage {
     fn from(message: DeclaredMessage) -> Self {
         SharingMessage::Declared(message).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(inputs: &str) -> PollRecord {
+        PollRecord {
+            inputs: inputs.to_owned(),
+            ..PollRecord::default()
+        }
+    }
+
+    #[test]
+    fn a_secret_ends_a_hold_only_if_the_head_has_the_restored_files() {
+        for last in [None, Some(record("new/2"))] {
+            let mut restored = record("old/1");
+            restored.restore(last.as_ref());
+            restored.note_head("new/3");
+            assert!(restored.is_held_against("new/3") && restored.is_held_against("new/4"));
+            assert!(!restored.is_held_against("newer/3"));
+        }
+        for last in [None, Some(record("old/2"))] {
+            let mut restored = record("old/1");
+            restored.restore(last.as_ref());
+            restored.note_head("old/3");
+            assert!(restored.is_held_against("old/3"));
+            assert!(!restored.is_held_against("old/4") && !restored.is_held_against("new/3"));
+        }
     }
 }

@@ -138,12 +138,10 @@ pub struct CommitOrder {
 /// The record of the commit that a project runs. Its lists have the keys of names.
 #[derive(Default, Serialize, Deserialize)]
 pub struct LastCommit {
-    /// Its inputs, unless the project has drifted, or `follow` has run again.
+    /// Its inputs, unless the project has drifted or is restored, or `follow` has run again.
     pub inputs: Option<String>,
-    /// Whether the project runs as in a backup. Only a change of `inputs` then changes it.
+    /// Whether the project runs as in a backup. The commit is then only read, for [`CommitOutcome::Seen`].
     pub is_restored: bool,
-    /// Whether the commit is only to be read, for [`CommitOutcome::Seen`].
-    pub awaits_head: bool,
     /// The reason why it was undone.
     pub failure: Option<String>,
     /// The jobs that commits have defined.

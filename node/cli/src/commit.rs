@@ -127,11 +127,15 @@ impl Commit {
         });
         let referenced = references.filter_map(|text| text.split(',').next());
         let (used, _) = self.stored.requested();
+        let mut versions = Vec::new();
         for name in used.iter().map(String::as_str).chain(referenced) {
             let version = self.order.secrets.get(name).map(|(version, _)| version);
-            lines.push(format!("{name} {version:?}"));
+            versions.push(format!("{name} {version:?}"));
         }
-        Ok(data_encoding::HEXLOWER.encode(&StaticHash::of(lines.join("\n").as_bytes()).0))
+        let [files, secrets] = [lines, versions].map(|lines| {
+            data_encoding::HEXLOWER.encode(&StaticHash::of(lines.join("\n").as_bytes()).0)
+        });
+        Ok(format!("{files}/{secrets}"))
     }
 
     fn notes(&self, inputs: String, file: &Source) -> CommitNotes {
@@ -162,7 +166,7 @@ impl Commit {
         file.admit_secret_files()?;
         skipped.retain(|part| !part.was_used(self.checkout));
         let inputs = self.inputs(&file)?;
-        if self.order.last.awaits_head {
+        if self.order.last.is_restored {
             return Ok(CommitOutcome::Seen(inputs));
         }
         let is_declared = self.order.last.inputs.as_ref() == Some(&inputs);
@@ -172,9 +176,7 @@ impl Commit {
             }
             let names = self.notes(String::new(), &file).defined;
             let keys = Vec::from_iter(names.iter().map(|name| StaticHash::key_of(name)));
-            if self.order.last.is_restored
-                || self.order.last.defined.iter().all(|key| keys.contains(key))
-            {
+            if self.order.last.defined.iter().all(|key| keys.contains(key)) {
                 return Ok(CommitOutcome::Unchanged);
             }
         }

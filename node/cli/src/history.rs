@@ -42,6 +42,32 @@ pub struct SourceArgs {
     revision: Option<u32>,
 }
 
+/// A line for each warning, with the consecutive revisions that have it.
+fn warnings(revisions: &[RevisionView]) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut earlier: &[String] = &[];
+    for (at, first) in revisions.iter().enumerate() {
+        for warning in first
+            .warnings
+            .iter()
+            .filter(|warning| !earlier.contains(warning))
+        {
+            let end = revisions[at..]
+                .iter()
+                .find(|later| !later.warnings.contains(warning));
+            lines.push(match end {
+                Some(end) => format!(
+                    "former warning, from revision {} until {}: {warning}",
+                    first.revision, end.revision
+                ),
+                None => format!("warning since revision {}: {warning}", first.revision),
+            });
+        }
+        earlier = &first.warnings;
+    }
+    lines
+}
+
 pub(crate) async fn history(args: HistoryArgs) -> Result<ExitCode, CliError> {
     let history = args.connect.client()?.history(&args.project).await?;
     if args.json {
@@ -49,17 +75,8 @@ pub(crate) async fn history(args: HistoryArgs) -> Result<ExitCode, CliError> {
         return Ok(ExitCode::SUCCESS);
     }
     output::line(&table(&history.items, Style::of_stdout()))?;
-    let mut earlier: &[String] = &[];
-    for RevisionView {
-        revision, warnings, ..
-    } in &history.items
-    {
-        for warning in warnings.iter().filter(|warning| !earlier.contains(warning)) {
-            output::line(&output::plain(&format!(
-                "warning since revision {revision}: {warning}"
-            )))?;
-        }
-        earlier = warnings;
+    for line in warnings(&history.items) {
+        output::line(&output::plain(&line))?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -60,7 +60,7 @@ pub enum DeployError {
     NoProject(String),
     /// The file needs values that it does not contain, and no user supplies them.
     #[error(
-        "{0}; a followed project has only the files of its commit and its secrets: store each with `starling secret set PROJECT/NAME`, or commit it"
+        "{0}; a followed project has only the files of its commit and its secrets: store each with `starling secret set PROJECT/NAME`, or a whole .env as the secret `env`, or commit it"
     )]
     MissingValues(JobFileError),
     /// The deployment did not succeed.

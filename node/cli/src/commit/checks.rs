@@ -142,7 +142,7 @@ pub(super) async fn check_absent_env_files(
             if !lost.is_empty() {
                 let secret = name_of_file(Path::new(path), Path::new(""));
                 return Err(CliError::Usage(format!(
-                    "it lacks the env file {path}, and would change {} of the running service `{name}`; commit the file, even an empty one, or store it with `starling secret set {project}/{secret}`",
+                    "it lacks the env file {path}, and would change {} of the running service `{name}`; commit the file or store it with `starling secret set {project}/{secret}`, with only a comment if the change is intended",
                     clipped(&lost.join(", "))
                 )));
             }

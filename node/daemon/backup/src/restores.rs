@@ -85,16 +85,10 @@ impl Restorer {
         let mut poll = earlier
             .and_then(|followed| followed.poll.clone())
             .unwrap_or_default();
-        poll.awaits_head = true;
+        let last = table.follow(&project).and(table.last_commit(&project));
+        poll.restore(last.and_then(|revision| revision.poll.as_ref()));
         if table.follow(&project).is_some() {
-            let last = table.last_commit(&project);
             commit = commit.or_else(|| last?.commit.clone());
-            if let Some(head) = last
-                .and_then(|revision| revision.poll.as_ref())
-                .filter(|it| !it.awaits_head)
-            {
-                poll.hold_against(head.inputs.clone());
-            }
             let defined = poll
                 .defined
                 .into_iter()
@@ -105,7 +99,6 @@ impl Restorer {
         } else {
             commit = None;
         }
-        (poll.is_restored, poll.failure) = (true, None);
         let mut apply = self.apply(&project, &jobs, stopped);
         apply.provenance = (!jobs.is_empty()).then(|| Provenance {
             author: self.author.clone(),

@@ -102,7 +102,7 @@ impl Secrets {
             for (holder, ids) in lone {
                 let (name, ids) = (self.name_of(holder).await, listed(ids));
                 status.warnings.push(format!(
-                    "{name} has the only reachable copy of these secrets, and no backup can restore them: {ids}; {remedy}"
+                    "{name} has the only reachable copy of these secrets, and no recovery key can restore them: {ids}; {remedy}"
                 ));
             }
         }

@@ -264,7 +264,7 @@ async fn a_service_fails_over_without_its_admin_and_the_recovery_key_restores_al
     world.formed(2).await;
     let status = world.cli(0, &["status", "--json"]).await.out;
     assert!(
-        status.contains("no backup can restore them: db, gone, unused"),
+        status.contains("no recovery key can restore them: db, gone, unused"),
         "{status}"
     );
     let change = "starling recovery-key >key; starling secret rm gone; printf new | starling secret set db 2>&1";

@@ -159,7 +159,7 @@ impl Declarations {
     ) -> Option<(u32, &'a Arc<Revision>, &'a PollRecord)> {
         let revisions = self.revisions(project);
         let (number, revision) = revisions.filter(|(_, it)| it.commit.is_some()).last()?;
-        let poll = revision.poll.as_ref().filter(|poll| poll.is_restored)?;
+        let poll = revision.poll.as_ref().filter(|poll| poll.hold.is_some())?;
         (self.follow(project)?.stamp < revision.stamp).then_some((number, revision, poll))
     }
 
@@ -183,19 +183,26 @@ impl Declarations {
     }
 
     /// The change that records the inputs of the head that a restored project has found. Only a later commit is applied.
-    pub fn note_head(&self, project: &str, inputs: String) -> Option<Apply> {
+    pub fn note_head(&self, project: &str, inputs: &str) -> Option<Apply> {
         let (_, revision, poll) = self.restored(project)?;
         let mut poll = poll.clone();
-        poll.awaits_head.then_some(())?;
-        poll.hold_against(inputs);
-        Some(poll_of(revision, poll))
+        poll.note_head(inputs).then(|| poll_of(revision, poll))
+    }
+
+    /// Whether a restore keeps a head with these inputs from being applied.
+    pub fn is_held_against(&self, project: &str, inputs: &str) -> bool {
+        self.restored(project)
+            .is_some_and(|(_, _, poll)| poll.is_held_against(inputs))
     }
 
     /// Whether a node has applied a commit after the polls had ended, because it had missed that command.
     pub(super) fn is_late_poll(&self, revision: &Revision) -> bool {
         let follow = self.last_follow(&revision.project);
         let end = follow.and_then(|follow| self.end_of(follow));
-        revision.poll.as_ref().is_some_and(|poll| !poll.is_restored)
+        revision
+            .poll
+            .as_ref()
+            .is_some_and(|poll| poll.hold.is_none())
             && end.is_some_and(|end| end < revision.stamp)
     }
 

@@ -70,6 +70,21 @@ pub(super) fn read(
         Format::Dotenv => parse(&text, &mut own, budget),
         Format::Raw => parse_raw(&text, &mut own, budget),
     };
+    if let Some(name) = own
+        .unset
+        .union(&own.omitted)
+        .next()
+        .filter(|_| replacement.is_some())
+    {
+        // The name may be a part of a password.
+        let uses = [format!("${name}"), format!("${{{name}")];
+        let is_use =
+            |line: &str| line.trim() == name || uses.iter().any(|text| line.contains(text));
+        let line = text.lines().position(is_use).unwrap_or_default() + 1;
+        return Err(ReadError::Invalid(format!(
+            "its stored secret uses an unset variable at line {line}; set that, or put a value with `$` in single quotes"
+        )));
+    }
     variables.unset.extend(own.unset);
     variables.omitted.extend(own.omitted);
     let pairs = pairs.map_err(|problem| match replacement {

@@ -151,7 +151,7 @@ impl Restore {
     }
 
     async fn apply(&mut self, placements: Vec<Placement>) -> Result<(), ApiError> {
-        self.progress.step("restoring settings and secrets", 0);
+        self.progress.step("restoring settings", 0);
         for project in std::mem::take(&mut self.manifest.projects) {
             let set = self.set_project(&project).await;
             if !self.note(format!("settings of project {}", project.name), set) && project.isolated
@@ -163,23 +163,6 @@ impl Restore {
         }
         // Before the secrets, some of which would order the certificates again.
         self.restore_certificates().await?;
-        let renamed = self
-            .cluster
-            .local
-            .secrets
-            .restore_saved(&self.manifest.secrets.0, &self.key)
-            .await?;
-        self.result.restored.extend(self.secret_names());
-        for spec in self.manifest.jobs.iter_mut().map(|it| &mut it.spec.0) {
-            for secret in &mut spec.secrets {
-                let id = secret.version.map(|version| SecretId {
-                    project: spec.project.clone(),
-                    name: secret.name.clone(),
-                    version,
-                });
-                secret.version = id.map(|id| *renamed.get(&id).unwrap_or(&id.version));
-            }
-        }
         let mut holds = Vec::new();
         for (name, archive) in &self.manifest.contents {
             let name = name
@@ -214,6 +197,8 @@ impl Restore {
             let flushed = self.cluster.contents.settle().await;
             flushed.map_err(|error| ApiError::new(codes::STORAGE, error.to_string()))?;
         }
+        // A poll would deploy the restored secrets, so they come just before the hold.
+        self.restore_secrets().await?;
         self.check_jobs().await;
         self.hold_users(&placements).await?;
         // After an interruption, a volume must not pass for restored because of an earlier restore.
@@ -233,6 +218,27 @@ impl Restore {
         self.restore_jobs().await;
         if self.is_whole() {
             self.restore_settings().await?;
+        }
+        Ok(())
+    }
+
+    async fn restore_secrets(&mut self) -> Result<(), ApiError> {
+        let renamed = self
+            .cluster
+            .local
+            .secrets
+            .restore_saved(&self.manifest.secrets.0, &self.key)
+            .await?;
+        self.result.restored.extend(self.secret_names());
+        for spec in self.manifest.jobs.iter_mut().map(|it| &mut it.spec.0) {
+            for secret in &mut spec.secrets {
+                let id = secret.version.map(|version| SecretId {
+                    project: spec.project.clone(),
+                    name: secret.name.clone(),
+                    version,
+                });
+                secret.version = id.map(|id| *renamed.get(&id).unwrap_or(&id.version));
+            }
         }
         Ok(())
     }

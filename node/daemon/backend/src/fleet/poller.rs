@@ -1,7 +1,7 @@
 //! Polls repositories. One admin polls each, and applies its commits in a child process that has the permissions of the
 //! user and reads only the checkout.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,9 +83,8 @@ impl Standing {
                 service.name.0 == *project && mark.state == RestoreState::InProgress
             }),
             last: LastCommit {
-                inputs: (is_intact || record.is_restored).then_some(record.inputs),
-                is_restored: record.is_restored,
-                awaits_head: record.awaits_head,
+                inputs: (is_intact && record.hold.is_none()).then_some(record.inputs),
+                is_restored: record.hold.is_some(),
                 failure: record.failure,
                 defined: table.defined_by_commits(project),
                 secrets: record.secrets,
@@ -275,20 +274,32 @@ impl Poller {
         let (commit, files) = checkout.fetch(&head.reference).await?;
         inputs.commit = commit;
         let standing = self.standing().await?;
-        let order = self.order(&inputs, standing.last).await?;
-        match self.apply(&order, files).await {
-            Ok(CommitOutcome::Seen(head)) => Ok(self
-                .write(|table, project| table.note_head(project, head))
-                .await?),
-            Ok(CommitOutcome::Unchanged) if order.last.is_restored => {
+        let mut order = self.order(&inputs, standing.last).await?;
+        let mut outcome = self.apply(&order, &files).await;
+        if let Ok(CommitOutcome::Seen(head)) = &outcome {
+            if self.is_held_against(head).await? {
                 // The project does not run this commit.
                 (self.commit, self.failure) = (None, None);
                 self.settled = standing.intact.map(|stamp| (inputs, stamp));
-                Ok(())
+                return Ok(());
             }
+            order.last.is_restored = false;
+            outcome = self.apply(&order, &files).await;
+        }
+        match outcome {
             Ok(outcome) => self.note_success(inputs, standing.intact, outcome),
             Err(error) => Err(self.note_failure(inputs, error.to_string())),
         }
+    }
+
+    /// Records the head of a restored project, and returns whether the project stays as it is.
+    async fn is_held_against(&self, head: &str) -> Result<bool, ApiError> {
+        let inputs = head.to_owned();
+        self.write(move |table, project| table.note_head(project, &inputs))
+            .await?;
+        let (project, inputs) = (self.follow.project.clone(), head.to_owned());
+        let read = move |engine: &Engine| engine.declarations().is_held_against(&project, &inputs);
+        self.cluster.local.read(read).await
     }
 
     async fn order(&self, inputs: &Inputs, last: LastCommit) -> Result<CommitOrder, ApiError> {
@@ -314,7 +325,7 @@ impl Poller {
     async fn apply(
         &self,
         order: &CommitOrder,
-        files: PathBuf,
+        files: &Path,
     ) -> Result<CommitOutcome, ProgramError> {
         let ticket = (self.tickets)(&self.user());
         let ticket = ticket.map_err(|error| ProgramError::Failed(error.to_string()))?;

@@ -41,6 +41,8 @@ pub(super) struct Cluster {
     pub(super) seed: u64,
     /// The number of the latest commit.
     pub(super) head: u32,
+    /// The version of the secret that the followed project uses.
+    pub(super) secret: u32,
     pub(super) goals: SortedMap<&'static str, Goal>,
     /// The head at the time of the last restore of the followed project, and the versions that it has restored.
     pub(super) restored: Option<(u32, [u32; 2])>,
@@ -119,6 +121,7 @@ impl Cluster {
             rng,
             seed,
             head: 1,
+            secret: 1,
             goals: SortedMap::new(),
             restored: None,
             is_calm: false,

@@ -10,7 +10,7 @@ use super::cluster::{Cluster, FOLLOWED, jobs};
 impl Cluster {
     /// Lets each node that takes itself for the poller apply the head, unless its table has that already.
     pub(super) fn poll(&mut self) {
-        let head = self.head.to_string();
+        let head = format!("{}/{}", self.head, self.secret);
         for node in self.live() {
             let engine = self.world.engine(node).unwrap();
             let table = engine.declarations();
@@ -28,12 +28,14 @@ impl Cluster {
                 .is_some_and(|poll| poll.inputs == head);
             let held = table
                 .undo_drift(FOLLOWED)
-                .or_else(|| table.note_head(FOLLOWED, head.clone()));
+                .or_else(|| table.note_head(FOLLOWED, &head));
             if let Some(apply) = held {
                 self.ask(node, Command::Declare(Change::Apply(apply)));
                 continue;
             }
-            if is_current && table.drift(FOLLOWED).is_empty() {
+            if table.is_held_against(FOLLOWED, &head)
+                || (is_current && table.drift(FOLLOWED).is_empty())
+            {
                 continue;
             }
             let poll = PollRecord {
@@ -46,7 +48,7 @@ impl Cluster {
                 jobs: jobs(FOLLOWED, self.head),
                 origin: Origin::Poll,
                 provenance: Some(Provenance {
-                    commit: Some(head.clone()),
+                    commit: Some(self.head.to_string()),
                     poll: Some(Box::new(poll)),
                     ..Provenance::default()
                 }),

@@ -110,11 +110,20 @@ pub(super) fn restore_in_place(cluster: &mut Cluster, repository: &Repository) {
     }
     await_stop(cluster, node, project);
     let table = cluster.world.engine(node).unwrap().declarations();
-    let head = table
-        .last_commit(project)
-        .and_then(|revision| revision.poll.as_ref()?.inputs.parse().ok());
+    let head = table.last_commit(project).and_then(|revision| {
+        revision
+            .poll
+            .as_ref()?
+            .inputs
+            .split('/')
+            .next()?
+            .parse()
+            .ok()
+    });
     let versions = [0, 1].map(|at| version_of(&part.jobs[at].spec.0));
     let is_stopped = part.jobs[0].is_stopped;
+    // The old value of the secret gets a new version.
+    cluster.secret += u32::from(follows);
     for change in release(cluster, node, &restorer, part) {
         assert!(
             cluster.command_on(node, project, change),

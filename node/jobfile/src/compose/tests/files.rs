@@ -467,3 +467,29 @@ configs: {run: {content: x}}",
             .contains(r#""mode":"755""#)
     );
 }
+
+#[test]
+fn an_error_names_no_part_of_a_stored_env_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("compose.yaml").display().to_string();
+    let text = "services: {web: {image: web, env_file: db.env}}";
+    for (name, value) in [
+        ("env", "A=1\nB=pa$sword"),
+        ("db.env", "A=1\nB=pa${sword}"),
+        ("db.env", "B=pa\nsword"),
+    ] {
+        let values = [("db.env", "A=1"), (name, value)];
+        let values = values.map(|(name, value)| (name.to_owned(), value.into()));
+        let stored = crate::stored::StoredSecrets::new(values.into());
+        let asked = Asked {
+            project: Some("shop"),
+            stored: Some(&stored),
+            ..Asked::default()
+        };
+        let error = parse(&[(&file, text)], asked).unwrap_err().to_string();
+        assert!(
+            error.contains("line 2") && !error.contains("sword"),
+            "{error}"
+        );
+    }
+}

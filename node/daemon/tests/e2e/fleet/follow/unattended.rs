@@ -175,3 +175,56 @@ async fn a_restored_project_keeps_its_version_until_the_next_commit() {
     served.end().await;
     new.end().await;
 }
+
+#[tokio::test]
+async fn a_restore_that_reverts_a_secret_does_not_deploy_the_head() {
+    if !has_programs(&["git", "nsenter", "restic"]) {
+        return;
+    }
+    let world = World::of(1).await;
+    let served = Served::new(&world);
+    let file = world.root().join("password");
+    let set_password = async |value: &str| {
+        std::fs::write(&file, value).unwrap();
+        let arguments = [
+            "secret",
+            "set",
+            "shop/password",
+            "--file",
+            file.to_str().unwrap(),
+        ];
+        world.cli(0, &arguments).await.ok();
+    };
+    let commit = |version| {
+        served
+            .repository
+            .commit(&(web(version) + "secrets = ['password']"))
+    };
+    set_password("first").await;
+    commit(1);
+    served.follow(&world, &[]).await;
+    runs(&world, 0, 1).await;
+    let target = world.root().join("repository");
+    let key = backups::init(&world, world.root(), &[target.to_str().unwrap()]).await;
+    world.cli(0, &["backup", "now"]).await.ok();
+    set_password("second").await;
+    applied(&world, &commit(2)).await;
+    runs(&world, 0, 2).await;
+
+    let restore = ["restore", &key, "--project=shop", "--force"];
+    world.cli(0, &restore).await.ok();
+    // The first poll may have begun before the end of the restore.
+    let mut polled_at_ms = None;
+    for _ in 0..3 {
+        let view = state(&world, 0, |view| view.polled_at_ms > polled_at_ms).await;
+        polled_at_ms = view.polled_at_ms;
+    }
+    let revisions = world.client(0).history("shop").await.unwrap().items;
+    let warnings = revisions.last().unwrap().warnings.concat();
+    assert!(warnings.contains("runs as in a backup"), "{revisions:?}");
+    runs(&world, 0, 1).await;
+    commit(3);
+    runs(&world, 0, 3).await;
+    served.end().await;
+    world.end().await;
+}
