@@ -462,7 +462,7 @@ impl Rollout<'_> {
         let job = named(at, &self.file.wanted.jobs[at]);
         self.deployer.note(&format!("{job} was rejected"));
         let mut error = self.file.located(at, error);
-        // Nobody reads the notes of a commit.
+        // The notes of a commit are not shown.
         if let (ClientError::Refused(refusal), Some(_)) = (&mut error, &self.file.commit) {
             refusal.message = format!("{job}: {}", refusal.message);
         }

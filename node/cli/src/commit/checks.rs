@@ -63,7 +63,7 @@ pub(super) fn check_secrets(order: &CommitOrder, stored: &StoredSecrets) -> Resu
     match absent.iter().find(was_used) {
         None => Ok(()),
         Some(name) => Err(CliError::Usage(format!(
-            "no reachable admin has the secret {}/{name}, which the project uses; store it again, or repeat the `follow` command to go on without it",
+            "no reachable admin has the secret {}/{name}, which the project uses; store it again, or repeat the `follow` command to continue without it",
             order.project
         ))),
     }

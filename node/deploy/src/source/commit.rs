@@ -1,5 +1,5 @@
 //! Selects the files of a commit that define a project. A repository also has files for other purposes, and no user
-//! who could name the right ones.
+//! names the right ones.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};

@@ -1,11 +1,11 @@
-//! Commits that nobody watches: those that must change nothing, and those that remove jobs.
+//! Unattended commits: those that must change nothing, and those that remove jobs.
 
 use std::os::unix::fs::symlink;
 
 use starling_api::JobState;
 use starling_testing::has_programs;
 
-use super::{Served, fails_with, runs, state, web};
+use super::{Served, fails_with, runs, state, store, web};
 use crate::backups;
 use crate::world::{SOON, World, until};
 
@@ -183,31 +183,19 @@ async fn a_restore_that_reverts_a_secret_does_not_deploy_the_head() {
     }
     let world = World::of(1).await;
     let served = Served::new(&world);
-    let file = world.root().join("password");
-    let set_password = async |value: &str| {
-        std::fs::write(&file, value).unwrap();
-        let arguments = [
-            "secret",
-            "set",
-            "shop/password",
-            "--file",
-            file.to_str().unwrap(),
-        ];
-        world.cli(0, &arguments).await.ok();
-    };
     let commit = |version| {
         served
             .repository
             .commit(&(web(version) + "secrets = ['password']"))
     };
-    set_password("first").await;
+    store(&world, "password", "first").await;
     commit(1);
     served.follow(&world, &[]).await;
     runs(&world, 0, 1).await;
     let target = world.root().join("repository");
     let key = backups::init(&world, world.root(), &[target.to_str().unwrap()]).await;
     world.cli(0, &["backup", "now"]).await.ok();
-    set_password("second").await;
+    store(&world, "password", "second").await;
     applied(&world, &commit(2)).await;
     runs(&world, 0, 2).await;
 
