@@ -85,7 +85,9 @@ impl Restorer {
         let mut poll = earlier
             .and_then(|followed| followed.poll.clone())
             .unwrap_or_default();
-        let last = table.follow(&project).and(table.last_commit(&project));
+        let last = table
+            .follow(&project)
+            .and_then(|_| table.last_commit(&project));
         poll.restore(last.and_then(|revision| revision.poll.as_ref()));
         if table.follow(&project).is_some() {
             commit = commit.or_else(|| last?.commit.clone());
