@@ -20,9 +20,13 @@ mod guard;
 mod listen;
 pub mod manual;
 mod memory;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod openapi;
 mod page;
 mod reader;
 mod reply;
+mod route_set;
 mod router;
 mod routes;
 mod sessions;
@@ -38,4 +42,4 @@ pub use backend::{
 pub use error::HttpError;
 pub use listen::{HttpConfig, Listeners};
 pub use reader::{limit_process, trial_main};
-pub use router::openapi;
+pub use router::OPENAPI;

@@ -1,190 +1,63 @@
 //! The router, its limits and the OpenAPI document.
 
-use std::sync::LazyLock;
-
 use axum::extract::DefaultBodyLimit;
 use axum::http::{Method, Uri};
 use axum::routing::get;
 use axum::{Router, middleware};
 use starling_api::{ApiError, clipped, codes};
-use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
-use utoipa::{Modify, OpenApi};
-use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
-use utoipa_axum::routes;
 
 use crate::extract::MAX_BODY;
-use crate::guard;
-use crate::page;
-use crate::routes::members;
-use crate::routes::{
-    batch, classes, content, deploy, events, faults, jobs, lifecycle, node_wide, nodes,
-    performance, results, services, sharing, status, tasks, traefik, volume_archives, volumes,
-    whatif,
-};
+use crate::route_set::RouteSet;
 use crate::state::App;
-
-#[derive(OpenApi)]
-#[openapi(
-    info(
-        title = "Starling",
-        description = "A masterless cluster scheduler. Any node serves requests for the whole cluster. \
-            Every error is an ApiError. Over TCP each request needs `Authorization: Bearer TOKEN` or a client certificate."
-    ),
-    components(schemas(ApiError)),
-    modifiers(&Bearer),
-    security((), ("bearer" = [])),
-    tags(
-        (name = "jobs", description = "Submit, inspect and stop jobs"),
-        (name = "tasks", description = "Running instances of jobs"),
-        (name = "content", description = "Upload and download files"),
-        (name = "nodes", description = "Cluster membership"),
-        (name = "classes", description = "Learned workload performance"),
-        (name = "volumes", description = "Named volumes"),
-        (name = "secrets", description = "Values that only tasks can read"),
-        (name = "services", description = "Service discovery"),
-        (name = "sharing", description = "Projects, holds and rebalancing"),
-        (name = "events", description = "Cluster events"),
-        (name = "faults", description = "Fault injection"),
-        (name = "users", description = "Users and the audit log"),
-        (name = "node", description = "The responding node")
-    )
-)]
-struct Description;
-
-/// The token that requests over TCP need.
-struct Bearer;
-
-impl Modify for Bearer {
-    fn modify(&self, document: &mut utoipa::openapi::OpenApi) {
-        let mut scheme = Http::new(HttpAuthScheme::Bearer);
-        scheme.description = Some(
-            "Over TCP only: a user's token, a session's token, or the daemon's `api.token`"
-                .to_owned(),
-        );
-        let components = document.components.get_or_insert_default();
-        components.add_security_scheme("bearer", SecurityScheme::Http(scheme));
-    }
-}
-
-/// Collects routes, and optionally their descriptions. Those take several megabytes, which the allocator would retain.
-struct Collector {
-    router: OpenApiRouter<App>,
-    describes: bool,
-}
-
-impl Collector {
-    fn routes(self, routes: UtoipaMethodRouter<App>) -> Self {
-        self.merge(OpenApiRouter::new().routes(routes))
-    }
-
-    fn merge(mut self, mut other: OpenApiRouter<App>) -> Self {
-        if !self.describes {
-            *other.get_openapi_mut() = utoipa::openapi::OpenApi::default();
-        }
-        self.router = self.router.merge(other);
-        self
-    }
-}
-
-fn collected(describes: bool) -> OpenApiRouter<App> {
-    let router = OpenApiRouter::with_openapi(Description::openapi());
-    Collector { router, describes }
-        .routes(routes!(jobs::submit, jobs::list))
-        .merge(deploy::routes())
-        .merge(crate::routes::declared::routes())
-        .merge(crate::routes::fleet::routes())
-        .merge(lifecycle::routes())
-        .merge(batch::routes())
-        .merge(crate::routes::users::routes())
-        .merge(crate::routes::sessions::routes())
-        .merge(crate::routes::usage::routes())
-        .merge(crate::routes::backups::routes())
-        .merge(crate::routes::certificates::routes())
-        .merge(crate::routes::secrets::routes())
-        .routes(routes!(status::show))
-        .routes(routes!(status::addresses))
-        .routes(routes!(jobs::show))
-        .routes(routes!(jobs::stop))
-        .routes(routes!(jobs::restart))
-        .routes(routes!(jobs::roll_back))
-        .routes(routes!(jobs::scale))
-        .routes(routes!(performance::show))
-        .routes(routes!(performance::retarget))
-        .routes(routes!(performance::unpin))
-        .routes(routes!(performance::estimate))
-        .routes(routes!(jobs::trigger))
-        .routes(routes!(jobs::image))
-        .routes(routes!(jobs::logs))
-        .merge(results::routes())
-        .routes(routes!(content::send))
-        .routes(routes!(content::send_tar))
-        .routes(routes!(content::offer, content::list))
-        .routes(routes!(content::chunk, content::bytes))
-        .routes(routes!(tasks::results))
-        .routes(routes!(tasks::stop))
-        .routes(routes!(tasks::why))
-        .routes(routes!(tasks::logs))
-        .routes(routes!(tasks::exec))
-        .routes(routes!(tasks::exec_input))
-        .routes(routes!(members::show, members::change))
-        .routes(routes!(members::recover))
-        .routes(routes!(nodes::list))
-        .routes(routes!(nodes::links))
-        .routes(routes!(nodes::partitions))
-        .routes(routes!(nodes::residents))
-        .routes(routes!(nodes::targets))
-        .routes(routes!(nodes::leave))
-        .routes(routes!(nodes::drain))
-        .routes(routes!(nodes::undrain))
-        .routes(routes!(classes::list))
-        .routes(routes!(classes::forget))
-        .routes(routes!(classes::export))
-        .routes(routes!(classes::import))
-        .routes(routes!(classes::interference))
-        .routes(routes!(traefik::show))
-        .routes(routes!(volumes::list))
-        .routes(routes!(volumes::inspect))
-        .routes(routes!(volumes::remove))
-        .routes(routes!(volumes::copy))
-        .routes(routes!(volume_archives::export))
-        .routes(routes!(volume_archives::import))
-        .routes(routes!(volumes::forget))
-        .routes(routes!(volumes::status))
-        .routes(routes!(volumes::promote))
-        .routes(routes!(volumes::adopt))
-        .routes(routes!(services::list))
-        .routes(routes!(sharing::projects))
-        .routes(routes!(sharing::set_project))
-        .routes(routes!(sharing::allocations))
-        .routes(routes!(sharing::rebalance))
-        .routes(routes!(events::events))
-        .routes(routes!(whatif::snapshot))
-        .routes(routes!(whatif::survey))
-        .routes(routes!(faults::make, faults::list, faults::end))
-        .routes(routes!(node_wide::token))
-        .routes(routes!(node_wide::join))
-        .routes(routes!(node_wide::page))
-        .routes(routes!(node_wide::health))
-        .routes(routes!(node_wide::metrics))
-        .router
-}
+use crate::{guard, page, routes};
 
 /// The OpenAPI document, as JSON.
-pub fn openapi() -> String {
-    let (_, document) = collected(true).split_for_parts();
-    document
-        .to_pretty_json()
-        .unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"))
+pub const OPENAPI: &str = include_str!("../../../docs/openapi.json");
+
+/// The routes that the OpenAPI document describes.
+pub(crate) fn api() -> RouteSet {
+    let sets = [
+        routes::backups::routes(),
+        routes::batch::routes(),
+        routes::certificates::routes(),
+        routes::classes::routes(),
+        routes::content::routes(),
+        routes::declared::routes(),
+        routes::deploy::routes(),
+        routes::events::routes(),
+        routes::faults::routes(),
+        routes::fleet::routes(),
+        routes::jobs::routes(),
+        routes::lifecycle::routes(),
+        routes::members::routes(),
+        routes::node_wide::routes(),
+        routes::nodes::routes(),
+        routes::performance::routes(),
+        routes::results::routes(),
+        routes::secrets::routes(),
+        routes::services::routes(),
+        routes::sessions::routes(),
+        routes::sharing::routes(),
+        routes::status::routes(),
+        routes::tasks::routes(),
+        routes::traefik::routes(),
+        routes::usage::routes(),
+        routes::users::routes(),
+        routes::volume_archives::routes(),
+        routes::volumes::routes(),
+        routes::whatif::routes(),
+    ];
+    sets.into_iter().fold(RouteSet::default(), RouteSet::merge)
 }
 
 /// Builds the router. The guard answers the requests that match no route.
 pub(crate) fn router(app: App) -> Router {
-    static DOCUMENT: LazyLock<String> = LazyLock::new(openapi);
     let json = [(axum::http::header::CONTENT_TYPE, "application/json")];
-    Router::from(collected(false))
+    api()
+        .router
         .route(
             "/openapi.json",
-            get(move || std::future::ready((json, DOCUMENT.as_str()))),
+            get(move || std::future::ready((json, OPENAPI))),
         )
         .merge(page::routes())
         .merge(crate::manual::routes())
@@ -215,7 +88,7 @@ mod tests {
 
     #[test]
     fn every_route_declares_its_role() {
-        let document: serde_json::Value = serde_json::from_str(&openapi()).unwrap();
+        let document: serde_json::Value = serde_json::from_str(OPENAPI).unwrap();
         let mut served = SortedSet::from(["GET /openapi.json".to_owned()]);
         for (path, methods) in document["paths"].as_object().unwrap() {
             let methods = methods.as_object().unwrap().keys();

@@ -7,24 +7,16 @@ use starling_api::{
     ApiError, BackupKey, BackupProgress, BackupStatus, InitBackup, RestoreBackup, SelectBackup,
     SetBackup,
 };
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::access::Caller;
 use crate::extract::Body;
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::sse::sse;
 use crate::state::App;
 
-pub(crate) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new()
-        .routes(routes!(list))
-        .routes(routes!(status))
-        .routes(routes!(init))
-        .routes(routes!(set))
-        .routes(routes!(run))
-        .routes(routes!(verify))
-        .routes(routes!(restore))
+pub(crate) fn routes() -> RouteSet {
+    routes!(list, status, init, set, run, verify, restore)
 }
 
 /// List the backups in the repository

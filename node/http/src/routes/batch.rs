@@ -12,12 +12,11 @@ use starling_api::{
 use starling_request::launch_from_request;
 use tokio::time::Instant;
 use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::backend::OfferAnswer;
 use crate::extract::{Body, Params, Segment};
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
 
 /// Maximum time that the backend waits for offers. Each call looks the acting owner up again, so a long poll survives a
@@ -26,13 +25,8 @@ const WAIT_STEP: Duration = Duration::from_secs(1);
 /// Default of `avoid`, in milliseconds.
 const DEFAULT_AVOID_MS: u32 = 5_000;
 
-pub(crate) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new()
-        .routes(routes!(retry))
-        .routes(routes!(renew))
-        .routes(routes!(offers))
-        .routes(routes!(launch))
-        .routes(routes!(decline))
+pub(crate) fn routes() -> RouteSet {
+    routes!(retry, renew, offers, launch, decline)
 }
 
 /// Run the failed tasks of a job again

@@ -3,19 +3,15 @@
 use axum::Json;
 use axum::extract::State;
 use starling_api::{AddCertificate, Answer, ApiError, CertificateView, RemoveCertificate, clipped};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::access::Caller;
 use crate::extract::Body;
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
 
-pub(crate) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new()
-        .routes(routes!(list))
-        .routes(routes!(add))
-        .routes(routes!(remove))
+pub(crate) fn routes() -> RouteSet {
+    routes!(list, add, remove)
 }
 
 /// List the certificates that are ordered with a DNS challenge

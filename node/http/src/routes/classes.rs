@@ -9,7 +9,12 @@ use starling_api::{
 use crate::access::Caller;
 use crate::extract::Body;
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(list, forget, export, import, interference)
+}
 
 /// List workload classes and their estimates
 ///

@@ -21,6 +21,7 @@ use utoipa::IntoParams;
 
 use crate::extract::{Params, Segment};
 use crate::reply::{Refusal, Reply};
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
 
 /// Maximum size of a single-request upload, in bytes.
@@ -29,6 +30,10 @@ const MAX_UPLOAD_BYTES: usize = 16 << 20;
 const MAX_NAMED: usize = 4096;
 /// Maximum time without data from a client that uploads an archive.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(send, send_tar, offer, list, chunk, bytes)
+}
 /// Each upload of an archive occupies a thread, so their number is limited.
 static ARCHIVE_UPLOADS: Semaphore = Semaphore::const_new(32);
 

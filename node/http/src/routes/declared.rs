@@ -7,23 +7,17 @@ use starling_api::{
 };
 use starling_content::{Packed, pack_bytes};
 use starling_request::spec_from_request;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::content::blocking;
 use crate::access::{Caller, Checks};
 use crate::backend::projects::{ProjectChange, Projects, about_job};
 use crate::extract::{Body, LargeBody, Params, Segment};
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
 
-pub(crate) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new()
-        .routes(routes!(show, declare))
-        .routes(routes!(stop))
-        .routes(routes!(history))
-        .routes(routes!(source))
-        .routes(routes!(roll_back))
+pub(crate) fn routes() -> RouteSet {
+    routes!(show, declare, stop, history, source, roll_back)
 }
 
 /// The backend, if the project's name is valid.

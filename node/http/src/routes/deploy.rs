@@ -19,8 +19,6 @@ use starling_deploy::{
 use starling_request::spec_from_request;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::declared::{checked_change, pack_source};
 use crate::access::{Caller, Checks};
@@ -28,20 +26,15 @@ use crate::backend::projects::{Proposal, about_job};
 use crate::deployments::Operation;
 use crate::extract::{Body, LargeBody, Segment};
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::sse::{single_result, sse};
 use crate::state::App;
 
 /// Maximum number of unread progress events. Further events are discarded, so that a client cannot delay a deployment.
 const MAX_UNREAD: usize = 1024;
 
-pub(crate) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new()
-        .routes(routes!(check))
-        .routes(routes!(take_over))
-        .routes(routes!(plan))
-        .routes(routes!(apply))
-        .routes(routes!(down))
-        .routes(routes!(file))
+pub(crate) fn routes() -> RouteSet {
+    routes!(check, take_over, plan, apply, down, file)
 }
 
 /// Check that the caller may submit jobs

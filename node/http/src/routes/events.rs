@@ -11,8 +11,13 @@ use crate::access::Caller;
 use crate::backend::JobRef;
 use crate::extract::Params;
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::sse::sse;
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(events)
+}
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

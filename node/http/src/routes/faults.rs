@@ -6,7 +6,12 @@ use starling_api::{Answer, ApiError, FaultView, FaultsRequest, FaultsView};
 
 use crate::extract::Body;
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(make, list, end)
+}
 
 /// Inject temporary faults
 ///

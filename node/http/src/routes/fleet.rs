@@ -9,28 +9,29 @@ use starling_api::fleet::{
 };
 use starling_api::{Answer, ApiError, Changed};
 use starling_request::{check_project_name, spec_from_request};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::access::{Caller, Checks};
 use crate::backend::fleet::Delegate;
 use crate::backend::projects::about_job;
 use crate::extract::{Body, LargeBody, Segment};
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::sse::sse;
 use crate::state::App;
 
-pub(crate) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new()
-        .routes(routes!(promote_job))
-        .routes(routes!(check_images))
-        .routes(routes!(pull_images))
-        .routes(routes!(list_follows))
-        .routes(routes!(follow_repository))
-        .routes(routes!(unfollow_repository))
-        .routes(routes!(label_node))
-        .routes(routes!(show_upgrade, begin_upgrade))
-        .routes(routes!(halt_upgrade))
+pub(crate) fn routes() -> RouteSet {
+    routes!(
+        promote_job,
+        check_images,
+        pull_images,
+        list_follows,
+        follow_repository,
+        unfollow_repository,
+        label_node,
+        show_upgrade,
+        begin_upgrade,
+        halt_upgrade
+    )
 }
 
 fn delegate(caller: &Caller) -> Delegate {

@@ -18,11 +18,18 @@ use crate::access::{Caller, Checks};
 use crate::backend::{LogsOf, StopTarget, TaskRef};
 use crate::extract::{Body, Params, Segment};
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::sse::sse;
 use crate::state::App;
 
 /// Maximum length of an idempotency key.
 const MAX_KEY: usize = 128;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(
+        submit, list, show, stop, restart, roll_back, scale, trigger, image, logs
+    )
+}
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]

@@ -5,19 +5,14 @@ use axum::extract::State;
 use serde::Deserialize;
 use starling_api::{ApiError, Changed, JobSummary, NodeRef};
 use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::extract::{Params, Segment};
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
 
-pub(crate) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new()
-        .routes(routes!(start))
-        .routes(routes!(restart_task))
-        .routes(routes!(remove_job))
-        .routes(routes!(remove_node))
+pub(crate) fn routes() -> RouteSet {
+    routes!(start, restart_task, remove_job, remove_node)
 }
 
 /// Start a stopped service or schedule again

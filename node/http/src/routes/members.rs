@@ -9,7 +9,12 @@ use crate::access::Caller;
 use crate::extract::Body;
 use crate::guard::Via;
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(show, change, recover)
+}
 
 /// List the members with their roles, and the join tokens
 #[utoipa::path(

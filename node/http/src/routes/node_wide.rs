@@ -11,7 +11,12 @@ use utoipa::IntoParams;
 use crate::extract::{Body, Params};
 use crate::guard::Via;
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(token, join, page, health, metrics)
+}
 
 /// Rejects a request unless it came over the Unix socket.
 pub(super) fn require_unix_socket(via: Via, problem: &str, command: &str) -> Result<(), ApiError> {

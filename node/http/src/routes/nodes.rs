@@ -15,7 +15,14 @@ use utoipa::IntoParams;
 
 use crate::extract::{Params, Segment};
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(
+        list, links, partitions, residents, targets, leave, drain, undrain
+    )
+}
 
 /// List the nodes known to this node
 #[utoipa::path(

@@ -7,7 +7,12 @@ use starling_request::spec_from_request;
 
 use crate::extract::{Body, Segment};
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(show, retarget, unpin, estimate)
+}
 
 /// Get a job's target, usage and sizing decisions
 ///

@@ -14,13 +14,12 @@ use starling_api::{ApiError, TaskResults, TaskState, codes};
 use starling_content::{Merge, Part, TAR_END, TreeFile, read_tree};
 use starling_types::NodeId;
 use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use super::content::read_part;
 use crate::backend::TaskRef;
 use crate::extract::{Params, Segment};
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
 
 /// Number of concurrent reads for one archive.
@@ -28,11 +27,8 @@ const READS: usize = 8;
 /// Maximum number of files in an archive. Their names are in memory.
 const MAX_FILES: usize = 1_000_000;
 
-pub(crate) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new()
-        .routes(routes!(locate))
-        .routes(routes!(job_archive))
-        .routes(routes!(task_archive))
+pub(crate) fn routes() -> RouteSet {
+    routes!(locate, job_archive, task_archive)
 }
 
 #[derive(Deserialize, IntoParams)]

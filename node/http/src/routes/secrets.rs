@@ -4,19 +4,15 @@ use axum::Json;
 use axum::extract::State;
 use starling_api::text::qualified;
 use starling_api::{Answer, ApiError, RemoveSecret, SecretStored, SecretView, SetSecret};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::access::Caller;
 use crate::extract::Body;
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
 
-pub(crate) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new()
-        .routes(routes!(list))
-        .routes(routes!(set))
-        .routes(routes!(remove))
+pub(crate) fn routes() -> RouteSet {
+    routes!(list, set, remove)
 }
 
 /// Names a secret in the audit. A user who writes `NAME=VALUE` by mistake must not leave the value there.

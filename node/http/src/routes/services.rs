@@ -5,7 +5,12 @@ use axum::extract::State;
 use starling_api::{Answer, ServiceView};
 
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(list)
+}
 
 /// List services and their ready tasks
 ///

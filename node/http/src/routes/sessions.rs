@@ -7,20 +7,17 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use starling_api::sessions::{SessionView, SignIn, SignedIn};
 use starling_api::{Answer, ApiError, UserRole, codes};
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::access::Caller;
 use crate::extract::{Body, Segment};
 use crate::guard::identify;
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::sessions::Session;
 use crate::state::App;
 
-pub(crate) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new()
-        .routes(routes!(list, begin))
-        .routes(routes!(end))
+pub(crate) fn routes() -> RouteSet {
+    routes!(list, begin, end)
 }
 
 /// The valid sessions that the caller may see and end: its own, or all for an admin.

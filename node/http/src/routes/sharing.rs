@@ -9,7 +9,12 @@ use starling_api::{
 use crate::access::Caller;
 use crate::extract::Body;
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(projects, set_project, allocations, rebalance)
+}
 
 /// List projects with their weights, quotas and usage
 #[utoipa::path(

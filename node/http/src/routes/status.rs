@@ -5,7 +5,12 @@ use axum::extract::State;
 use starling_api::{AddressView, Answer, ClusterStatus};
 
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(show, addresses)
+}
 
 /// Summarise the cluster, with the problems of its nodes, jobs and volumes
 #[utoipa::path(

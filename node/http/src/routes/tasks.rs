@@ -14,8 +14,13 @@ use utoipa::IntoParams;
 use crate::backend::{LogsOf, StopTarget, TaskRef};
 use crate::extract::{Body, Params, Segment};
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::sse::sse;
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(results, stop, why, logs, exec, exec_input)
+}
 
 /// Stop a task
 #[utoipa::path(

@@ -5,7 +5,12 @@ use axum::extract::State;
 use starling_api::TraefikView;
 
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(show)
+}
 
 /// Get the ingress routes for Traefik's HTTP provider
 ///

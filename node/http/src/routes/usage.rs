@@ -6,17 +6,14 @@ use serde::Deserialize;
 use starling_api::ApiError;
 use starling_api::usage::{MAX_HOURS, UsageHistory};
 use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::extract::{Params, Segment};
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
 
-pub(crate) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new()
-        .routes(routes!(of_job))
-        .routes(routes!(of_node))
+pub(crate) fn routes() -> RouteSet {
+    routes!(of_job, of_node)
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -11,22 +11,16 @@ use starling_api::{
 };
 use starling_types::NodeId;
 use utoipa::IntoParams;
-use utoipa_axum::router::OpenApiRouter;
-use utoipa_axum::routes;
 
 use crate::access::Caller;
 use crate::connection::{Peer, Transport};
 use crate::extract::{Body, Params, Segment};
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
 
-pub(crate) fn routes() -> OpenApiRouter<App> {
-    OpenApiRouter::new()
-        .routes(routes!(access))
-        .routes(routes!(register_key))
-        .routes(routes!(list, add))
-        .routes(routes!(remove))
-        .routes(routes!(audit))
+pub(crate) fn routes() -> RouteSet {
+    routes!(access, register_key, list, add, remove, audit)
 }
 
 #[derive(Deserialize, IntoParams)]

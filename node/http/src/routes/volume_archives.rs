@@ -6,8 +6,13 @@ use starling_api::{ApiError, ArchiveProgress, ExportVolume, ImportVolume};
 
 use crate::extract::{Body, Segment};
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::sse::sse;
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(export, import)
+}
 
 /// Export a volume as a crash-consistent tar archive
 ///

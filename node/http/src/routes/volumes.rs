@@ -14,8 +14,13 @@ use crate::access::Caller;
 use crate::backend::VolumeChange;
 use crate::extract::{Body, Params, Segment};
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::sse::{single_result, sse};
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(list, inspect, remove, copy, forget, status, promote, adopt)
+}
 
 #[derive(Default, Deserialize, IntoParams)]
 #[serde(default)]

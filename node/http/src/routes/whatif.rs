@@ -8,7 +8,12 @@ use starling_deploy::simulator;
 use tokio::sync::Semaphore;
 
 use crate::reply::Reply;
+use crate::route_set::{RouteSet, routes};
 use crate::state::App;
+
+pub(crate) fn routes() -> RouteSet {
+    routes!(snapshot, survey)
+}
 
 /// A daemon runs one simulator at a time.
 static SIMULATORS: Semaphore = Semaphore::const_new(1);

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use starling_fixtures::fake::FakeBackend;
 use starling_fixtures::samples::{self, JOB};
-use starling_http::{HttpConfig, HttpError, Listeners, openapi};
+use starling_http::{HttpConfig, HttpError, Listeners, OPENAPI};
 
 struct Server {
     directory: tempfile::TempDir,
@@ -313,8 +313,8 @@ async fn tcp_asks_for_the_token_and_web_pages_are_refused() {
 async fn the_document_describes_every_endpoint() {
     let server = server().await;
     let (status, body) = raw(&server, "GET /openapi.json HTTP/1.1\r\nHost: localhost", "").await;
-    assert_eq!((status, body), (200, openapi()));
-    let document: serde_json::Value = serde_json::from_str(&openapi()).unwrap();
+    assert_eq!((status, body), (200, OPENAPI.to_owned()));
+    let document: serde_json::Value = serde_json::from_str(OPENAPI).unwrap();
     let paths = document["paths"].as_object().unwrap();
     for (path, method) in [
         ("/v1/jobs", "post"),

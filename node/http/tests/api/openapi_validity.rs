@@ -4,7 +4,7 @@
 use serde_json::{Map, Value};
 use starling_sorted::SortedSet;
 
-use starling_http::openapi;
+use starling_http::OPENAPI;
 
 const METHODS: [&str; 8] = [
     "get", "put", "post", "delete", "options", "head", "patch", "trace",
@@ -235,7 +235,7 @@ impl Check<'_> {
 
 #[test]
 fn the_description_is_valid_openapi() {
-    let document: Value = serde_json::from_str(&openapi()).unwrap();
+    let document: Value = serde_json::from_str(OPENAPI).unwrap();
     let mut check = Check {
         document: &document,
         wrong: Vec::new(),

@@ -178,7 +178,7 @@ fn breaks(old: &Value, new: &Value) -> Vec<String> {
 #[test]
 fn the_api_has_everything_of_the_recorded_document() {
     let old = serde_json::from_str(RECORDED).unwrap();
-    let new = serde_json::from_str(&starling_http::openapi()).unwrap();
+    let new = serde_json::from_str(starling_http::OPENAPI).unwrap();
     assert_eq!(breaks(&old, &new), [""; 0]);
 }
 

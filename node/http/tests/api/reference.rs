@@ -19,7 +19,7 @@ struct Schemas(Map<String, Value>);
 
 impl Schemas {
     fn load() -> Self {
-        let document: Value = serde_json::from_str(&starling_http::openapi()).unwrap();
+        let document: Value = serde_json::from_str(starling_http::OPENAPI).unwrap();
         Self(
             document["components"]["schemas"]
                 .as_object()

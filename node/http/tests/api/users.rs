@@ -114,7 +114,7 @@ async fn server_of(role: UserRole) -> (Server, Arc<FakeAuthority>) {
 
 /// Requests every route with a token, and returns those that the guard lets pass.
 async fn permitted(server: &Server, token: &str) -> Vec<String> {
-    let document: serde_json::Value = serde_json::from_str(&openapi()).unwrap();
+    let document: serde_json::Value = serde_json::from_str(OPENAPI).unwrap();
     let mut permitted = Vec::new();
     for (template, methods) in document["paths"].as_object().unwrap() {
         for method in methods
