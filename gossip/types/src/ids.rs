@@ -45,11 +45,9 @@ impl Ord for NodeId {
     /// the speed of this comparison.
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        match self.head().cmp(&other.head()) {
-            // Unlike the order of arrays, their equality needs no call of `memcmp`.
-            Ordering::Equal if self.0 != other.0 => self.0.cmp(&other.0),
-            order => order,
-        }
+        // Comparing the arrays would call `memcmp` in each successful lookup.
+        let order = self.head().cmp(&other.head());
+        order.then_with(|| self.halves().cmp(&other.halves()))
     }
 }
 
@@ -66,6 +64,15 @@ impl NodeId {
     pub const fn head(&self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = self.0;
         u64::from_be_bytes([a, b, c, d, e, f, g, h])
+    }
+
+    #[inline]
+    fn halves(&self) -> (u128, u128) {
+        let (halves, _) = self.0.as_chunks();
+        (
+            u128::from_be_bytes(halves[0]),
+            u128::from_be_bytes(halves[1]),
+        )
     }
 
     /// The first four bytes as a number, used as a compact ID in gossip digests. Callers must tolerate collisions.
