@@ -187,10 +187,15 @@ impl Shipper {
                 has_lines.notified().await;
                 continue;
             }
-            let Err(error) = settings.receiver.send(&settings.node, &batch).await else {
-                queue.lock().sent(batch.len());
-                delay = Duration::ZERO;
-                continue;
+            let error = match settings.receiver.send(&settings.node, &batch).await {
+                Ok(rejection) => {
+                    queue
+                        .lock()
+                        .delivered(batch.len(), rejection, Instant::now());
+                    delay = Duration::ZERO;
+                    continue;
+                }
+                Err(error) => error,
             };
             let wanted = error.retry_after();
             if queue.lock().failed(error.to_string()) {

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::{io, vec};
@@ -10,12 +11,13 @@ use std::{io, vec};
 use futures::future::BoxFuture;
 use hyper::Uri;
 use hyper::rt::{Read, Write};
-use hyper_rustls::{ConfigBuilderExt as _, HttpsConnector};
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::proxy::{SocksV4, SocksV5, Tunnel};
 use hyper_util::client::proxy::matcher::Intercept;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
+use rustls_native_certs::{load_certs_from_paths, load_native_certs};
 use tower_service::Service;
 
 use super::{HttpError, is_https};
@@ -49,11 +51,18 @@ impl Service<Name> for Resolver {
     }
 }
 
-/// A TLS configuration that trusts the system's certificates. Reads files.
-pub(crate) fn system_tls() -> Result<ClientConfig, HttpError> {
-    let builder = tls_builder()?.with_native_roots();
-    Ok(builder
-        .map_err(HttpError::NoCertificates)?
+/// A TLS configuration that trusts the system's certificates, and those in `directories`. Reads files.
+pub(crate) fn tls_with(directories: &[PathBuf]) -> Result<ClientConfig, HttpError> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(load_native_certs().certs);
+    for directory in directories {
+        roots.add_parsable_certificates(load_certs_from_paths(None, Some(directory)).certs);
+    }
+    if roots.is_empty() {
+        return Err(HttpError::NoCertificates(io::ErrorKind::NotFound.into()));
+    }
+    Ok(tls_builder()?
+        .with_root_certificates(roots)
         .with_no_client_auth())
 }
 

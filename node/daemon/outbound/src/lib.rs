@@ -1,4 +1,4 @@
-//! The daemon's HTTP client, for webhooks, traces, certificate authorities and checks of tasks.
+//! The daemon's HTTP client, for webhooks, traces, certificate authorities, image registries and checks of tasks.
 //!
 //! The URL of a webhook is a secret, so errors contain no part of it.
 
@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod connect;
+pub mod registry;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests;
@@ -97,7 +98,22 @@ pub fn retry_after(response: &Response<Bytes>) -> Option<Duration> {
 
 /// Posts `body`, and fails on an error status or a redirect.
 pub async fn post(url: &str, headers: &[(&str, &str)], body: String) -> Result<(), HttpError> {
-    Client::new(TIMEOUT).post(url, headers, body).await
+    Client::new(TIMEOUT)
+        .post(url, headers, body, 0)
+        .await
+        .map(drop)
+}
+
+/// Like [`post`], but returns the body of the response, which may have `max_body` bytes.
+pub async fn post_and_read(
+    url: &str,
+    headers: &[(&str, &str)],
+    body: String,
+    max_body: usize,
+) -> Result<Bytes, HttpError> {
+    Client::new(TIMEOUT)
+        .post(url, headers, body, max_body)
+        .await
 }
 
 /// Requests `path` from a local task. `None` on failure or if the body exceeds `max_body` bytes. The caller applies a timeout.
@@ -143,7 +159,7 @@ impl Client {
     pub fn new(timeout: Duration) -> Self {
         Self {
             proxies: proxies(|name| std::env::var(name).ok()),
-            tls: Box::new(connect::system_tls),
+            tls: Box::new(|| connect::tls_with(&[])),
             timeout,
         }
     }
@@ -153,7 +169,8 @@ impl Client {
         url: &str,
         headers: &[(&str, &str)],
         body: String,
-    ) -> Result<(), HttpError> {
+        max_body: usize,
+    ) -> Result<Bytes, HttpError> {
         let mut request = Request::post(Uri::try_from(url).map_err(|_| HttpError::InvalidUrl)?);
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -161,9 +178,9 @@ impl Client {
         let mut request = request.body(body.into())?;
         let text = HeaderValue::from_static("text/plain; charset=utf-8");
         request.headers_mut().entry(CONTENT_TYPE).or_insert(text);
-        let response = self.send(request, 0).await?;
+        let response = self.send(request, max_body).await?;
         match (response.status(), retry_after(&response)) {
-            (status, _) if status.is_success() => Ok(()),
+            (status, _) if status.is_success() => Ok(response.into_body()),
             (status, Some(delay)) => Err(HttpError::RetryAfter(status, delay)),
             (status, None) => Err(HttpError::Status(status)),
         }

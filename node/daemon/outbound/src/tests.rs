@@ -29,7 +29,10 @@ fn client(variables: &[(&str, &str)]) -> Client {
 }
 
 async fn post_to(client: Client, url: &str) -> Result<(), HttpError> {
-    client.post(url, &[JSON], BODY.to_owned()).await
+    client
+        .post(url, &[JSON], BODY.to_owned(), 0)
+        .await
+        .map(drop)
 }
 
 /// Handles one connection on a loopback port.

@@ -11,6 +11,7 @@ use starling_wire::{JobSpec, TaskId};
 use tokio::time::Instant;
 
 use super::Key;
+use super::receiver::Rejection;
 
 /// Size from which the queue is full, in bytes.
 pub(super) const CAPACITY: usize = 8 << 20;
@@ -132,6 +133,17 @@ impl Queue {
         self.remove(count);
         self.totals.shipped_lines += count as u64;
         self.error = None;
+    }
+
+    /// Removes a batch that the receiver has responded to. It does not report which lines it has rejected.
+    pub(super) fn delivered(&mut self, count: usize, rejection: Option<Rejection>, now: Instant) {
+        let Some(Rejection { lines, reason }) = rejection else {
+            return self.sent(count);
+        };
+        let rejected = lines.min(count);
+        self.sent(count - rejected);
+        self.refused(rejected, now);
+        self.failed(format!("the collector has rejected lines: {reason}"));
     }
 
     pub(super) fn refused(&mut self, count: usize, now: Instant) {

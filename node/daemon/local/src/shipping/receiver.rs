@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
-use serde_json::json;
+use serde_json::{Value, json};
 use starling_exec::logs::Stream;
 use starling_outbound::HttpError;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -19,6 +19,36 @@ use crate::traces::text;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The ID of the structured data. RFC 5612 reserves this enterprise number for use without a registration.
 const DATA_ID: &str = "starling@32473";
+/// The statuses after which OTLP permits a retry.
+const RETRIED_STATUSES: [u16; 4] = [429, 502, 503, 504];
+/// Maximum size of a collector's response, in bytes.
+const MAX_RESPONSE: usize = 1 << 20;
+/// Maximum length of its reason for a rejection, in characters.
+const MAX_REASON: usize = 200;
+
+/// The lines of a batch that a collector has rejected, although it has accepted the request.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Rejection {
+    pub(super) lines: usize,
+    pub(super) reason: String,
+}
+
+impl Rejection {
+    /// Reads `partialSuccess`. In the JSON form of Protocol Buffers, a 64-bit count is a string or a number.
+    pub(super) fn of(response: &[u8]) -> Option<Self> {
+        let response: Value = serde_json::from_slice(response).ok()?;
+        let partial = &response["partialSuccess"];
+        let lines = match &partial["rejectedLogRecords"] {
+            Value::String(count) => count.parse().ok()?,
+            count => usize::try_from(count.as_u64()?).ok()?,
+        };
+        let reason = partial["errorMessage"]
+            .as_str()
+            .unwrap_or("no reason given");
+        let reason = starling_api::text::plain(&String::from_iter(reason.chars().take(MAX_REASON)));
+        (lines > 0).then_some(Self { lines, reason })
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Receiver {
@@ -74,9 +104,13 @@ impl SendError {
     /// The least delay before a retry. `None` if the receiver has refused the lines.
     pub(super) fn retry_after(&self) -> Option<Duration> {
         match self {
-            Self::Otlp(error @ (HttpError::Status(_) | HttpError::RetryAfter(..))) => {
-                error.retry_after()
+            Self::Otlp(error @ (HttpError::Status(status) | HttpError::RetryAfter(status, _))) => {
+                error
+                    .retry_after()
+                    .filter(|_| RETRIED_STATUSES.contains(&status.as_u16()))
             }
+            // The collector has responded, and may have the lines.
+            Self::Otlp(HttpError::Body(_)) => None,
             _ => Some(Duration::ZERO),
         }
     }
@@ -91,7 +125,11 @@ impl Receiver {
         }
     }
 
-    pub(super) async fn send(&self, node: &str, lines: &[Line]) -> Result<(), SendError> {
+    pub(super) async fn send(
+        &self,
+        node: &str,
+        lines: &[Line],
+    ) -> Result<Option<Rejection>, SendError> {
         let messages = lines.iter().map(|line| syslog(node, line));
         let sent = match self {
             Self::Tcp(address) => timeout(TIMEOUT, send_stream(address, messages.collect())).await,
@@ -99,15 +137,19 @@ impl Receiver {
                 timeout(TIMEOUT, send_datagrams(address, messages.collect())).await
             }
             Self::Otlp(url) => {
-                return Ok(starling_outbound::post(
+                let headers = [starling_outbound::JSON];
+                let response = starling_outbound::post_and_read(
                     url,
-                    &[starling_outbound::JSON],
+                    &headers,
                     otlp(node, lines),
+                    MAX_RESPONSE,
                 )
-                .await?);
+                .await?;
+                return Ok(Rejection::of(&response));
             }
         };
-        Ok(sent.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??)
+        sent.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        Ok(None)
     }
 }
 

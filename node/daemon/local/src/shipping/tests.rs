@@ -229,3 +229,53 @@ fn a_receiver_needs_a_protocol_and_a_port() {
         );
     }
 }
+
+#[test]
+fn the_lines_that_a_collector_rejects_count_as_dropped() {
+    use super::receiver::Rejection;
+
+    assert_eq!(Rejection::of(br#"{"partialSuccess": {}}"#), None);
+    for count in [r#""2""#, "2"] {
+        let response = format!(
+            r#"{{"partialSuccess": {{"rejectedLogRecords": {count}, "errorMessage": "too old"}}}}"#
+        );
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        let line = Line {
+            key: (
+                TaskId {
+                    job: JobId(1),
+                    index: 0,
+                },
+                1,
+            ),
+            origin: Arc::new(Origin {
+                project: String::new(),
+                job: "web".into(),
+            }),
+            stream: Stream::Out,
+            offset: 0,
+            at_ms: 0,
+            text: "line".into(),
+        };
+        queue.extend(vec![line; 5], 0, now);
+        let batch = queue.batch(now);
+        queue.delivered(batch.len(), Rejection::of(response.as_bytes()), now);
+        assert_eq!(
+            (queue.totals.shipped_lines, queue.totals.dropped_lines),
+            (3, 2)
+        );
+        assert!(queue.problem(now).unwrap().contains("too old"));
+    }
+}
+
+#[test]
+fn a_batch_is_retried_only_after_the_statuses_that_otlp_names() {
+    let is_retried = |status: u16| {
+        let error = starling_outbound::HttpError::Status(status.try_into().unwrap());
+        receiver::SendError::from(error).retry_after().is_some()
+    };
+    assert_eq!(
+        [400, 429, 500, 503].map(is_retried),
+        [false, true, false, true]
+    );
+}
