@@ -49,3 +49,6 @@ pub use starling_placement::items;
 pub use task_pids::TaskPids;
 pub use terminal::Size;
 pub use vms::{Machine, Qemu};
+
+/// The variable by which systemd asks a service for notifications. Only the daemon itself may send them.
+pub const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";

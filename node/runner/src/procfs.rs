@@ -18,6 +18,8 @@ pub struct Stat {
     session: u32,
     /// Whether it is a zombie: exited but not yet reaped.
     pub(crate) zombie: bool,
+    /// Whether it waits for a disk, during which no signal can end it.
+    pub(crate) is_blocked: bool,
     /// CPU time in clock ticks: its own.
     pub(crate) own_ticks: u64,
     /// CPU time in clock ticks: of its children that ended and were waited for.
@@ -45,6 +47,7 @@ fn parse_stat(line: &[u8]) -> Option<Stat> {
         group: u32::try_from(number(2)?).ok()?,
         session: u32::try_from(number(3)?).ok()?,
         zombie: matches!(fields.first(), Some(&("Z" | "X"))),
+        is_blocked: fields.first() == Some(&"D"),
         own_ticks: number(11)?.saturating_add(number(12)?),
         children_ticks: number(13)?.saturating_add(number(14)?),
         start: number(19)?,

@@ -63,6 +63,7 @@ const TESTS: &[(&str, Test)] = tests! {
     progress: a_task_reports_its_progress, a_flood_makes_its_writer_wait,
         another_user_has_a_pipe;
     survival: tasks_outlive_the_daemon, a_dead_runner_is_replaced_and_its_tasks_lost,
+        a_hung_runner_is_replaced, the_next_daemon_replaces_a_hung_runner,
         orphans_are_found_by_the_next_daemon, garbage_on_the_socket_is_harmless,
         an_idle_runner_exits, a_corrupt_journal_is_tolerated;
     limits: memory_is_limited_and_oom_kills_are_reported, cpu_is_limited,

@@ -8,6 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use starling_exec::ExecEvent;
 use starling_wire::Outcome;
 
@@ -64,6 +65,40 @@ pub(crate) async fn a_dead_runner_is_replaced_and_its_tasks_lost() {
     world.disconnect();
     world.connect().await;
     assert_eq!(world.allocations, []);
+    world.finish().await;
+}
+
+/// Returns a world whose runner has a task, and the PID of that task.
+async fn impatient_world() -> (World, u32) {
+    let mut world = World::with(|config| config.hang_timeout = Duration::from_secs(4)).await;
+    world.start(world.sh(0, "exec sleep 600"));
+    let pid = world.started(0).await;
+    (world, pid)
+}
+
+fn pause(pid: u32) {
+    kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), Signal::STOP).unwrap();
+}
+
+pub(crate) async fn a_hung_runner_is_replaced() {
+    let (mut world, pid) = impatient_world().await;
+    // A runner that responds outlives a task that takes longer than the timeout.
+    assert_eq!(world.run(world.sh(1, "sleep 6")).await, Outcome::Exited(0));
+    let runner = world.runner();
+    pause(runner);
+    assert_eq!(world.ended(0).await, Outcome::Lost);
+    assert!(!is_alive(pid) && world.runner() != runner);
+    assert_eq!(world.run(world.sh(2, "exit 3")).await, Outcome::Exited(3));
+    world.finish().await;
+}
+
+pub(crate) async fn the_next_daemon_replaces_a_hung_runner() {
+    let (mut world, pid) = impatient_world().await;
+    pause(world.runner());
+    world.disconnect();
+    world.connect().await;
+    assert_eq!(world.allocations[0].ended, Some(Outcome::Lost));
+    assert!(!is_alive(pid));
     world.finish().await;
 }
 

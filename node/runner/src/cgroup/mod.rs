@@ -281,6 +281,14 @@ fn prepare_in<T>(
     prepared.map_or_else(|| prepare(hierarchy), Ok)
 }
 
+/// Whether the cgroup v2 group of this process, or one above it, has a limit.
+pub fn is_limited() -> bool {
+    let hierarchies = Hierarchies::of_this_process();
+    hierarchies
+        .v2()
+        .is_some_and(|hierarchy| hierarchy.root().is_none())
+}
+
 fn base_name(tag: &str, is_best_effort: bool) -> String {
     let suffix = if is_best_effort { "-idle" } else { "" };
     format!("starling-{tag}{suffix}")

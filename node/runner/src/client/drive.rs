@@ -1,5 +1,5 @@
 //! The connection task. It reads the runner's events, writes buffered requests, and reconnects or starts a new runner
-//! when the connection is lost.
+//! when the connection is lost or the runner hangs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use starling_units::Backoff;
 use tokio::io::Interest;
 use tokio::sync::mpsc::Sender;
-use tokio::time::sleep;
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::link::{self, Link};
 use super::{ExecConfig, Shared};
@@ -20,6 +20,10 @@ const RETRY_DELAY: Backoff = Backoff::millis(100, 5_000);
 /// Number of polls for the exit of a runner that is shutting down, and the interval between them.
 const MAX_EXIT_POLLS: u32 = 500;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Number of unanswered pings within [`ExecConfig::hang_timeout`]. They are counted instead of the time, so that a pause
+/// of the whole machine does not look like a hung runner.
+const MAX_MISSED_PINGS: u32 = 8;
 
 /// Why a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +42,7 @@ pub(super) async fn drive(
 ) {
     loop {
         let begin = clock::now();
-        let reason = serve(&shared, &mut link, &events).await;
+        let reason = serve(&shared, &config, &mut link, &events).await;
         shared.detach();
         if reason == Disconnect::Runner && begin.elapsed() < RETRY_DELAY.first {
             // Keep two competing daemons from displacing each other in a busy loop.
@@ -74,9 +78,18 @@ pub(super) async fn await_exit(pid: u32) {
     }
 }
 
-async fn serve(shared: &Shared, link: &mut Link, events: &Sender<ExecEvent>) -> Disconnect {
+async fn serve(
+    shared: &Shared,
+    config: &ExecConfig,
+    link: &mut Link,
+    events: &Sender<ExecEvent>,
+) -> Disconnect {
     let socket = Arc::clone(&link.socket);
     let mut list = std::mem::take(&mut link.early);
+    let mut pings = interval(config.hang_timeout / MAX_MISSED_PINGS);
+    pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    pings.reset();
+    let mut missed_pings = 0;
     loop {
         loop {
             let news: Vec<ExecEvent> = {
@@ -111,13 +124,25 @@ async fn serve(shared: &Shared, link: &mut Link, events: &Sender<ExecEvent>) -> 
                     return Disconnect::Runner;
                 }
             }
+            _ = pings.tick() => {
+                if missed_pings == MAX_MISSED_PINGS {
+                    missed_pings = 0;
+                    let text = link::kill_hung(link.pid, config.hang_timeout);
+                    if events.send(ExecEvent::Warning(text)).await.is_err() {
+                        return Disconnect::Daemon;
+                    }
+                } else if shared.state().ping(&shared.wake) {
+                    missed_pings += 1;
+                }
+                continue;
+            }
             () = shared.wake.notified() => continue,
             () = shared.dropped.notified() => return Disconnect::Daemon,
             () = events.closed() => return Disconnect::Daemon,
         }
         match socket.try_read_buf(link.reader.buffer()) {
             Ok(0) => return Disconnect::Runner,
-            Ok(_) => {}
+            Ok(_) => missed_pings = 0,
             Err(error) if should_retry(&error) => {}
             Err(_) => return Disconnect::Runner,
         }

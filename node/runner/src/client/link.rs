@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::process::Signal;
 use starling_units::Backoff;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -19,10 +20,10 @@ use super::drive::await_exit;
 use crate::launch::Allocation;
 use crate::open_files::with_original_limit;
 use crate::protocol::{Event, FrameError, FrameReader, RELEASE, Request, VERSION, push_frame};
-use crate::{ExecError, cgroup, paths, runner};
+use crate::{ExecError, NOTIFY_SOCKET, cgroup, paths, procfs, runner};
 
-/// Maximum time for a runner to respond. It may have to kill orphans first.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum time until a runner responds. It may have to kill orphans first, or to replace one that hangs.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Initial and maximum delay between connection attempts.
 const RETRY_DELAY: Backoff = Backoff::new(Duration::from_micros(500), Duration::from_millis(20));
 /// Maximum number of runner starts, and the delay after a runner exits.
@@ -52,7 +53,7 @@ pub(super) struct Link {
 pub(super) async fn open(config: &ExecConfig) -> Result<Link, ExecError> {
     paths::make(&config.dir)
         .map_err(|error| ExecError::io("create the directory", &config.dir, error))?;
-    let deadline = Instant::now() + RESPONSE_TIMEOUT;
+    let deadline = Instant::now() + START_TIMEOUT;
     let mut pause = RETRY_DELAY.first;
     let mut runner = None;
     let mut starts = 0;
@@ -119,10 +120,32 @@ pub(super) async fn connect(config: &ExecConfig) -> Result<Link, ExecError> {
     let socket = UnixStream::connect(&path)
         .await
         .map_err(|error| ExecError::io("connect to", config.dir.join(paths::SOCKET), error))?;
-    match timeout(RESPONSE_TIMEOUT, greet(config, socket)).await {
+    let pid = socket
+        .peer_cred()
+        .ok()
+        .and_then(|peer| u32::try_from(peer.pid()?).ok());
+    match timeout(config.hang_timeout, greet(config, socket)).await {
         Ok(link) => link,
-        Err(_) => Err(ExecError::Protocol("the handshake timed out".to_owned())),
+        Err(_) => {
+            if let Some(pid) = pid {
+                let warning = kill_hung(pid, config.hang_timeout);
+                tracing::warn!("{warning}");
+            }
+            Err(ExecError::Protocol("the handshake timed out".to_owned()))
+        }
     }
+}
+
+/// Kills a runner that does not respond, so that another one can start. Returns a warning for the operator.
+///
+/// A runner that waits for a disk is spared. It would die only when the disk responds, just as it could continue.
+pub(super) fn kill_hung(pid: u32, silence: Duration) -> String {
+    let problem = format!("the runner has not responded for {} s", silence.as_secs());
+    if procfs::stat(pid).is_some_and(|stat| stat.is_blocked) {
+        return format!("{problem}, because it waits for a disk");
+    }
+    procfs::signal(pid, Signal::KILL);
+    format!("{problem}, so it is replaced and its tasks start again")
 }
 
 async fn greet(config: &ExecConfig, mut socket: UnixStream) -> Result<Link, ExecError> {
@@ -199,6 +222,7 @@ fn start(config: &ExecConfig, scoped: bool) -> Result<tokio::process::Child, Exe
         let mut command = Command::from(command);
         command
             .args(&config.runner_args)
+            .env_remove(NOTIFY_SOCKET)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::from(stderr.try_clone()?));

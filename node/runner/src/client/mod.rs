@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use starling_sorted::SortedMap;
-use starling_wire::{Epoch, Outcome, TaskId};
+use starling_wire::{Epoch, JobId, Outcome, TaskId};
 use tokio::net::UnixStream;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -34,6 +34,8 @@ use tracker::TaskTracker;
 const EVENT_CAPACITY: usize = 4096;
 /// Time beyond the deadline that a shutdown waits for the runner to exit.
 const RUNNER_EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The default of [`ExecConfig::hang_timeout`]. A machine that swaps can stall a healthy runner for many seconds.
+const HANG_TIMEOUT: Duration = Duration::from_secs(40);
 /// Maximum time for the runner to reply with a task's context.
 const CONTEXT_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -57,6 +59,8 @@ pub struct ExecConfig {
     pub logs_tasks: u64,
     /// How long a runner that holds no task waits for a daemon before it exits.
     pub idle_exit: Duration,
+    /// Time without a response after which the runner is killed and replaced. Its tasks are then lost.
+    pub hang_timeout: Duration,
     /// Whether tasks start with only `PATH`, `LANG`, `HOME` and `USER` instead of the runner's environment.
     pub clean_environment: bool,
     /// Whether the daemon enforces log retention itself, instead of the runner.
@@ -77,6 +81,7 @@ impl ExecConfig {
             logs_bytes: usual.logs_bytes,
             logs_tasks: usual.logs_tasks,
             idle_exit: Duration::from_millis(usual.idle_exit_ms),
+            hang_timeout: HANG_TIMEOUT,
             clean_environment: false,
             keeps_logs: false,
         }
@@ -338,6 +343,20 @@ impl State {
             self.send(vec![Request::Context(key.0, key.1)], wake);
         }
         Some(self.context_requests.entry(key).or_default().subscribe())
+    }
+
+    /// Asks the runner for a sign of life, if it has tasks. Returns whether it did. The request is one for the context of
+    /// a task that does not exist, to which the runners of earlier releases also reply.
+    fn ping(&mut self, wake: &Notify) -> bool {
+        let is_due = self.has_contexts && !self.tracker.is_empty();
+        if is_due {
+            let none = TaskId {
+                job: JobId(0),
+                index: 0,
+            };
+            self.send(vec![Request::Context(none, 0)], wake);
+        }
+        is_due
     }
 
     /// Applies an event from the runner, and returns it if the daemon needs it.

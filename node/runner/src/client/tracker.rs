@@ -49,6 +49,10 @@ pub(super) struct TaskTracker {
 }
 
 impl TaskTracker {
+    pub(super) fn is_empty(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
     /// Starts tracking from the runner's allocations, which the daemon has already received.
     pub(super) fn of(allocations: &[Allocation]) -> Self {
         let entry = |allocation: &Allocation| {
