@@ -117,7 +117,7 @@ pub enum Miss {
 /// Explains an unmet constraint that Starling added itself. Returns `None` for a user's constraint.
 fn explain_implicit_constraint(constraint: &Constraint) -> Option<String> {
     if *constraint == Constraint::runs_containers() {
-        return Some("node cannot run containers: no container runtime is responding; start Docker or Podman".to_owned());
+        return Some("node cannot run containers: no container runtime is responding; start Docker or Podman, or see `starling inspect NODE`".to_owned());
     }
     if *constraint == Constraint::runs_vms() {
         return Some("node cannot run virtual machines: QEMU was not found; install it".to_owned());

@@ -4,6 +4,7 @@
 //! daemon finds it on a container that it adopts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -65,6 +66,8 @@ options! {
     domain: String,
     /// The targets of the volumes that are not filled from the image.
     no_copy: BTreeSet<String>,
+    /// The targets of the host paths that a runtime with SELinux labels for the container.
+    relabel: SortedMap<String, Relabel>,
     /// The targets of the volumes that start empty and writable by all users.
     claims: BTreeSet<String>,
     /// The storage of volumes with `scope=task` that are no directories of the node, by name.
@@ -197,6 +200,16 @@ impl Placeholder {
     }
 }
 
+/// Who may use a host path after it has been labelled for SELinux.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Relabel {
+    /// All containers that mount it, as with the mount option `z`.
+    Shared,
+    /// Only this container, as with `Z`.
+    Private,
+}
+
 /// A file system that the container runtime mounts for one task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -228,12 +241,12 @@ impl ContainerOptions {
         result
     }
 
-    /// Whether a host that ignores the options would run the container wrongly. The others only refine names.
+    /// Whether a host that ignores the options would run the container wrongly. The others only refine names and labels.
     pub fn need_support(&self) -> bool {
         let optional = Self {
             domain: self.domain.clone(),
             expose: self.expose.clone(),
-
+            relabel: self.relabel.clone(),
             shared_middlewares: self.shared_middlewares.clone(),
             ..Self::default()
         };
@@ -297,6 +310,19 @@ impl ContainerOptions {
 }
 
 impl Container {
+    /// Has a runtime with SELinux label the mounts from `path` and below it, which the node has made for the task.
+    pub fn relabel_below(&mut self, path: &Path) {
+        let own = self
+            .volumes
+            .iter()
+            .filter(|volume| Path::new(&volume.source).starts_with(path));
+        ContainerOptions::edit(&mut self.runtime.labels, |options| {
+            options
+                .relabel
+                .extend(own.map(|volume| (volume.target.clone(), Relabel::Shared)));
+        });
+    }
+
     /// The settings in the container's labels.
     pub fn options(&self) -> ContainerOptions {
         ContainerOptions::of(&self.runtime.labels)

@@ -167,6 +167,8 @@ pub struct ContainersView {
 impl NodeView {
     /// The label of a node that cannot listen at the service address of a running process, with the port.
     pub const BLOCKED_PORT: &str = "blocked-service-port";
+    /// The label of a node whose container runtime is slow or fails, with the cause.
+    pub const RUNTIME_PROBLEM: &str = "container-runtime-problem";
     /// The label of a node with tasks that started before their projects were isolated, with those projects.
     pub const UNISOLATED_TASKS: &str = "unisolated-tasks";
 

@@ -12,10 +12,9 @@ use crate::units;
 pub(crate) fn node_page(node: &NodeView, style: Style) -> String {
     let of = |free: String, all: String| format!("{free} of {all} free");
     let labels = |built_in: bool| {
-        let all = node
-            .labels
-            .iter()
-            .filter(|(key, _)| !key.starts_with(items::LABEL_PREFIX));
+        let all = node.labels.iter().filter(|(key, _)| {
+            !key.starts_with(items::LABEL_PREFIX) && *key != NodeView::RUNTIME_PROBLEM
+        });
         let all = all.filter(|(key, _)| labels::built_in().any(|it| it == *key) == built_in);
         // Only `--json` has the features.
         let all = all.filter(|(key, _)| labels::features().all(|it| it != *key));
@@ -28,10 +27,11 @@ pub(crate) fn node_page(node: &NodeView, style: Style) -> String {
         None if node.draining => ", draining".to_owned(),
         None => String::new(),
     };
-    let engine = node.containers.as_ref().map_or_else(
-        || "none".to_owned(),
-        |there| format!("{}, images for {}", containers(node), there.arch),
-    );
+    let engine = match (&node.containers, node.labels.get(NodeView::RUNTIME_PROBLEM)) {
+        (Some(runtime), _) => format!("{}, images for {}", containers(node), runtime.arch),
+        (None, Some(problem)) => format!("unusable: {problem}"),
+        (None, None) => "none".to_owned(),
+    };
     let monitor = node.vms.as_ref().map_or_else(
         || "none".to_owned(),
         |there| format!("{}, QEMU {}", vms(node), there.version),

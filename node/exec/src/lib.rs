@@ -13,9 +13,9 @@ mod projects;
 use std::ffi::OsString;
 
 pub use containers::{
-    Containers, ContainersConfig, EVICTION_INTERVAL, ForeignContainer, ForeignMount, HostIdentity,
-    ImageDetails, ImageFacts, ImageSource, Latest, Login, Logins, Lookup, LookupError,
-    MountedVolumes, PrefetchError, Resolvers, SharedNetwork, Sockets, VOLUME_ROOT, identify,
+    Containers, ContainersConfig, ForeignContainer, ForeignMount, HostIdentity, ImageDetails,
+    ImageFacts, ImageSource, Latest, Login, Logins, Lookup, LookupError, MountedVolumes,
+    PrefetchError, RecordedImages, Resolvers, SharedNetwork, Sockets, VOLUME_ROOT, identify,
     image_runs, processors_for, secret_variable, share_with_group, shared_networks,
 };
 pub use devices::{Declaration, DeclarationError, Devices};

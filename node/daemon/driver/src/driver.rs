@@ -346,8 +346,12 @@ impl Driver {
     fn update_labels(&mut self, fx: &mut Effects) {
         let mut has_changed = self.parts.sensors.update_labels(&mut self.fixed.labels);
         let port = self.parts.services.blocked_port().map(|it| it.to_string());
+        let runtime_problem = self.parts.executor.containers().problem();
         has_changed |= super::conditions::apply(
-            [(NodeView::BLOCKED_PORT, port.as_deref())],
+            [
+                (NodeView::BLOCKED_PORT, port.as_deref()),
+                (NodeView::RUNTIME_PROBLEM, runtime_problem.as_deref()),
+            ],
             &mut self.fixed.labels,
         );
         let notes = self.parts.notes.lock();

@@ -238,7 +238,9 @@ impl Tmpfs {
                 read_only: true,
                 ..Volume::default()
             };
-            container.get_or_insert_default().volumes.push(mount);
+            let container = container.get_or_insert_default();
+            container.volumes.push(mount);
+            container.relabel_below(&path);
         }
         let variable = (TASK_VARIABLE.to_owned(), CONTAINER_SECRETS_DIR.to_owned());
         launch.env.extend([variable]);

@@ -10,7 +10,7 @@ use starling_engine::Engine;
 use starling_engine::declared::{Progress, name_of};
 use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::declared::{Entry, Service};
-use starling_wire::{Digest, JobFile, JobId, JobSpec, Restart};
+use starling_wire::{Digest, JobFile, JobId};
 use tokio::time::Instant;
 
 use super::{Contents, FetchError, Label};
@@ -170,58 +170,6 @@ impl Contents {
         };
         self.fetch_within(name, &label, Duration::ZERO).await
     }
-}
-
-/// Copies to this node the recorded images of the services and schedules that it owns. An image that no registry has
-/// would otherwise be lost with the node that built it, and its job could not fail over. Also evicts unused images.
-pub fn keep_images(contents: Contents) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        // The time of each job's next attempt; none after a success.
-        let mut attempts: SortedMap<JobId, Option<Instant>> = SortedMap::new();
-        let mut next_eviction = Instant::now();
-        let mut pace = contents.shared.handle.pace();
-        loop {
-            pace.next(POLL_INTERVAL, false).await;
-            let Ok(jobs) = contents.shared.handle.read(with_recorded_images).await else {
-                continue;
-            };
-            if next_eviction <= Instant::now() {
-                next_eviction = Instant::now() + starling_exec::EVICTION_INTERVAL;
-                let ids = jobs
-                    .values()
-                    .flat_map(|it| it.containers())
-                    .flat_map(|it| &it.resolved.ids);
-                let needed = ids.map(|it| it.id.clone()).collect();
-                contents.containers().evict_images(needed).await;
-            }
-            attempts.retain(|job, at| {
-                jobs.contains_key(job) && at.is_none_or(|at| at > Instant::now())
-            });
-            for (job, spec) in jobs {
-                if attempts.contains_key(&job) {
-                    continue;
-                }
-                let mut result = Ok(());
-                for container in spec.containers().collect::<Vec<_>>() {
-                    result = result.and(contents.containers().prefetch(container, job).await);
-                }
-                if let Err(error) = &result {
-                    tracing::debug!(%job, %error, "cannot copy the job's image to this owner");
-                }
-                attempts.insert(job, result.err().map(|_| Instant::now() + RETRY_DELAY));
-            }
-        }
-    })
-}
-
-fn with_recorded_images(engine: &Engine) -> SortedMap<JobId, Arc<JobSpec>> {
-    let jobs = engine.jobs().filter(|job| {
-        let spec = &job.spec;
-        let is_lasting = spec.restart == Restart::Always || spec.schedule.is_some();
-        let is_recorded = spec.containers().any(|it| !it.resolved.ids.is_empty());
-        is_lasting && is_recorded && !job.state.is_over()
-    });
-    jobs.map(|job| (job.id, Arc::clone(&job.spec))).collect()
 }
 
 /// The inputs of finished jobs that have tasks to retry.

@@ -23,6 +23,7 @@ mod image_dirs;
 mod inputs;
 mod items;
 pub mod keep;
+mod keep_images;
 mod rate_limit;
 mod results;
 #[cfg(test)]
@@ -56,7 +57,8 @@ use rate_limit::RateLimit;
 pub use export::Offer;
 pub use fetch::{FetchError, Label};
 pub use image_dirs::ImageDirs;
-pub use keep::{keep, keep_declared, keep_images};
+pub use keep::{keep, keep_declared};
+pub use keep_images::keep_images;
 pub use stage::Stage;
 
 /// Maximum number of concurrent downloads.

@@ -10,15 +10,20 @@ use starling_runner::protocol::clip;
 use starling_wire::ContainerRuntime;
 use tokio::time::timeout;
 
+use super::{disk, slices};
+use crate::error::format_duration;
+
 /// Maximum time until the runtime starts its response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum time for a ping or the initial handshake.
+/// Maximum time for a ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
+/// The first API version in which Docker reports where an image has come from.
+const ORIGINS_SINCE: (u32, u32) = (1, 53);
 
 const PODMAN: &str = "podman";
 
 /// A connection to a container runtime.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct RuntimeClient {
     pub(super) docker: Docker,
     pub(super) facts: ContainerRuntime,
@@ -28,13 +33,57 @@ pub(super) struct RuntimeClient {
     pub(super) stops_containers: bool,
     /// Whether user IDs in its containers may differ from those on the host.
     pub(super) maps_users: bool,
-    /// The runtime's data directory for images and containers.
+    pub(super) store: ImageStore,
+    /// The registries that the runtime may reach without TLS, by host.
+    pub(super) insecure_registries: Vec<String>,
+    /// The runtime's data directory.
     root: Option<PathBuf>,
+    /// The data directory of containerd, if the images are there.
+    containerd_root: Option<PathBuf>,
     /// Whether the runtime has the daemon's network and control group namespaces.
     is_beside: bool,
 }
 
-/// The resource limits that the runtime's kernel supports.
+/// The way in which a runtime stores images.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ImageStore {
+    /// Docker's default before version 29.
+    Classic,
+    Containerd,
+    /// From Docker 29.2, it records whether an image was built or pulled.
+    ContainerdWithOrigins,
+    Podman,
+}
+
+/// Why a runtime is unusable although its socket exists.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ConnectError {
+    #[error("no response to a ping within {}", format_duration(PING_TIMEOUT))]
+    Silent,
+    #[error("it responds to a ping, but has not reported its version within {}", format_duration(*.0))]
+    Slow(Duration),
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<Error> for ConnectError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::RequestTimeoutError => Self::Slow(RESPONSE_TIMEOUT),
+            error if is_response(&error) => Self::Failed(describe_error(&error)),
+            error => {
+                // The outer errors only name the layers of the HTTP client.
+                let causes =
+                    std::iter::successors(Some::<&dyn std::error::Error>(&error), |error| {
+                        error.source()
+                    });
+                Self::Failed(causes.last().map(ToString::to_string).unwrap_or_default())
+            }
+        }
+    }
+}
+
+/// The limits and the confinement that the runtime and its kernel support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Capabilities {
     pub(super) limit_cpu: bool,
@@ -42,6 +91,10 @@ pub(super) struct Capabilities {
     pub(super) limit_pids: bool,
     /// The runtime's cgroup driver, if this daemon may change the groups that it creates.
     pub(super) cgroups: Option<CgroupDriver>,
+    /// Whether its containers can run below the slice of the systemd service.
+    pub(super) use_own_slice: bool,
+    /// Whether it confines containers with SELinux.
+    pub(super) relabel: bool,
     /// Number of CPUs, which is the maximum CPU limit.
     pub(super) processors: u32,
 }
@@ -54,69 +107,54 @@ pub(super) enum CgroupDriver {
 }
 
 impl RuntimeClient {
-    /// Connects to the runtime at `path` and queries its version and capabilities.
-    pub(super) async fn connect(path: &Path) -> Result<Self, String> {
-        let docker = open(path).map_err(|error| describe_error(&error))?;
-        let asked = async {
-            let (version, info) = futures::try_join!(docker.version(), docker.info())?;
-            Ok::<_, Error>((docker, version, info))
-        };
-        match timeout(PING_TIMEOUT, asked).await {
-            Err(_) => Err("the connection timed out".to_owned()),
-            Ok(Err(error)) => Err(describe_error(&error)),
-            Ok(Ok((docker, version, info))) => {
-                let facts = facts(version);
-                Ok(Self {
-                    docker,
-                    can: capabilities(&info),
-                    path: path.to_owned(),
-                    stops_containers: facts.engine != PODMAN
-                        && info.live_restore_enabled != Some(true),
-                    maps_users: (info.security_options.iter().flatten())
-                        .any(|option| option.contains("rootless") || option.contains("userns")),
-                    root: info.docker_root_dir.map(PathBuf::from),
-                    is_beside: super::isolated::is_beside(path).await,
-                    facts,
-                })
-            }
-        }
+    /// Connects to the runtime at `path` and queries its version and capabilities. That takes Podman several seconds,
+    /// because it asks the package manager about each of its programs.
+    pub(super) async fn connect(path: &Path) -> Result<Self, ConnectError> {
+        let docker = open(path)?;
+        timeout(PING_TIMEOUT, docker.ping())
+            .await
+            .map_err(|_| ConnectError::Silent)??;
+        let handshake = async { futures::try_join!(docker.version(), docker.info()) };
+        let handshake = timeout(RESPONSE_TIMEOUT, handshake).await;
+        let (version, info) = handshake.map_err(|_| ConnectError::Slow(RESPONSE_TIMEOUT))??;
+        let store = image_store(&version, &info);
+        Ok(Self {
+            docker,
+            facts: facts(version),
+            can: capabilities(&info),
+            path: path.to_owned(),
+            stops_containers: store != ImageStore::Podman
+                && info.live_restore_enabled != Some(true),
+            maps_users: has_security_option(&info, "rootless")
+                || has_security_option(&info, "userns"),
+            store,
+            insecure_registries: insecure_registries(&info),
+            containerd_root: disk::containerd_root(store, &info).await,
+            root: info.docker_root_dir.map(PathBuf::from),
+            is_beside: super::isolated::is_beside(path).await,
+        })
     }
 
     /// Opens a new connection to the same runtime.
     pub(super) fn reconnect(&self) -> Result<Self, Error> {
         Ok(Self {
             docker: open(&self.path)?,
-            facts: self.facts.clone(),
-            can: self.can,
-            path: self.path.clone(),
-            stops_containers: self.stops_containers,
-            maps_users: self.maps_users,
-            root: self.root.clone(),
-            is_beside: self.is_beside,
+            ..self.clone()
         })
     }
 
-    /// Whether less than a tenth of the runtime's disk is available, and less than 10 GiB.
+    /// Whether the disk with the images is nearly full.
     pub(super) fn is_short_of_space(&self) -> bool {
-        let disk = self
-            .root
-            .as_deref()
-            .and_then(|it| rustix::fs::statvfs(it).ok());
-        disk.is_some_and(|it| {
-            it.f_bavail < it.f_blocks / 10 && it.f_bavail.saturating_mul(it.f_frsize) < 10 << 30
-        })
+        let images = self.containerd_root.as_deref().or(self.root.as_deref());
+        images.is_some_and(disk::is_nearly_full)
     }
 
-    /// Free bytes on the runtime's disk, or `None` if they cannot be determined from this process.
+    /// Free bytes on the fuller of the runtime's disks, or `None` if they cannot be determined from this process.
     pub(super) fn free_space(&self) -> Option<u64> {
-        let disk = rustix::fs::statvfs(self.root.as_deref()?).ok()?;
-        // Some file systems report no inode counts.
-        let full = disk.f_files > 0 && disk.f_ffree == 0;
-        Some(if full {
-            0
-        } else {
-            disk.f_bfree.saturating_mul(disk.f_frsize)
-        })
+        let directories = self.root.iter().chain(&self.containerd_root);
+        directories
+            .filter_map(|directory| disk::free_space(directory))
+            .min()
     }
 
     /// Whether the runtime creates a network's bridge on this machine, but only when a container starts.
@@ -144,19 +182,58 @@ pub(super) fn open(path: &Path) -> Result<Docker, Error> {
     Ok(docker.with_timeout(RESPONSE_TIMEOUT))
 }
 
+fn is_podman(version: &SystemVersion) -> bool {
+    let mut parts = version.components.iter().flatten();
+    parts.any(|part| part.name.contains("Podman"))
+}
+
 fn facts(version: SystemVersion) -> ContainerRuntime {
-    let parts = version.components.unwrap_or_default();
-    let is_podman = parts.iter().any(|part| part.name.contains("Podman"));
     ContainerRuntime {
-        engine: if is_podman { PODMAN } else { "docker" }.to_owned(),
+        engine: if is_podman(&version) {
+            PODMAN
+        } else {
+            "docker"
+        }
+        .to_owned(),
         version: version.version.unwrap_or_default(),
         arch: version.arch.unwrap_or_default(),
     }
 }
 
-fn capabilities(info: &SystemInfo) -> Capabilities {
+fn image_store(version: &SystemVersion, info: &SystemInfo) -> ImageStore {
+    let mut status = info.driver_status.iter().flatten().flatten();
+    let api = version.api_version.as_deref().and_then(|text| {
+        let (major, minor) = text.split_once('.')?;
+        Some((major.parse().ok()?, minor.parse().ok()?))
+    });
+    if is_podman(version) {
+        ImageStore::Podman
+    } else if !status.any(|text| text.starts_with("io.containerd.snapshotter")) {
+        ImageStore::Classic
+    } else if api >= Some(ORIGINS_SINCE) {
+        ImageStore::ContainerdWithOrigins
+    } else {
+        ImageStore::Containerd
+    }
+}
+
+fn insecure_registries(info: &SystemInfo) -> Vec<String> {
+    let registries = info
+        .registry_config
+        .iter()
+        .flat_map(|config| &config.index_configs)
+        .flatten();
+    let insecure = registries.filter(|(_, registry)| registry.secure == Some(false));
+    insecure.map(|(host, _)| host.clone()).collect()
+}
+
+fn has_security_option(info: &SystemInfo, name: &str) -> bool {
     let mut options = info.security_options.iter().flatten();
-    let is_rootless = options.any(|option| option.contains("rootless"));
+    options.any(|option| option.contains(name))
+}
+
+fn capabilities(info: &SystemInfo) -> Capabilities {
+    let is_rootless = has_security_option(info, "rootless");
     let cgroups = match info.cgroup_driver {
         _ if is_rootless || !rustix::process::geteuid().is_root() => None,
         Some(SystemInfoCgroupDriverEnum::CGROUPFS) => Some(CgroupDriver::Cgroupfs),
@@ -169,6 +246,10 @@ fn capabilities(info: &SystemInfo) -> Capabilities {
         limit_memory: info.memory_limit.unwrap_or(true),
         limit_pids: info.pids_limit.unwrap_or(true),
         cgroups,
+        use_own_slice: !is_rootless
+            && info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD)
+            && slices::are_installed(),
+        relabel: has_security_option(info, "selinux"),
         processors: info
             .ncpu
             .and_then(|n| u32::try_from(n).ok())
@@ -330,6 +411,28 @@ mod tests {
             ("docker", "arm64")
         );
         assert_eq!(facts(SystemVersion::default()).version, "");
+    }
+
+    #[test]
+    fn the_image_store_follows_from_the_driver_and_the_version() {
+        let store = |api: &str, driver: &str| {
+            let version = SystemVersion {
+                api_version: Some(api.into()),
+                ..SystemVersion::default()
+            };
+            let info = SystemInfo {
+                driver_status: Some(vec![vec!["driver-type".into(), driver.into()]]),
+                ..SystemInfo::default()
+            };
+            image_store(&version, &info)
+        };
+        let containerd = "io.containerd.snapshotter.v1";
+        assert_eq!(store("1.57", "extfs"), ImageStore::Classic);
+        assert_eq!(store("1.52", containerd), ImageStore::Containerd);
+        assert_eq!(
+            store("1.100", containerd),
+            ImageStore::ContainerdWithOrigins
+        );
     }
 
     #[test]

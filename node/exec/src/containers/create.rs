@@ -2,22 +2,23 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bollard::models::{
     ContainerCreateBody, DeviceMapping, DeviceRequest as RuntimeDeviceRequest, HostConfig,
     HostConfigLogConfig, Mount, MountType, MountVolumeOptions, PortBinding, ResourcesUlimits,
 };
-use starling_runner::cgroup::{IDLE_SLICE, cpu_shares};
+use starling_runner::cgroup::cpu_shares;
 use starling_runner::isolation::BEST_EFFORT_OOM_SCORE;
 use starling_runner::launch::Launch;
+use starling_wire::options::Relabel;
 use starling_wire::runtime_options::ulimit;
 use starling_wire::{Container, DeviceRequest, Port, RuntimeOptions, Volume};
 
-use super::client::{Capabilities, CgroupDriver};
+use super::client::Capabilities;
 use super::image::full_name;
 use super::labels::Origin;
-use super::{health, labels, networks};
+use super::{health, labels, networks, slices};
 
 /// File size and file count of the runtime's own container log. Output is copied as it is written, so this log only has
 /// to cover daemon downtime.
@@ -65,14 +66,18 @@ pub(super) fn body(
     let extended = container.options();
     let network = networks::attached(runtime, origin.node);
     let given = |list: &Vec<String>| (!list.is_empty()).then(|| list.clone());
-    let made = container
-        .volumes
-        .iter()
-        .filter(|volume| creates_source(volume));
-    let there = container
-        .volumes
-        .iter()
-        .filter(|volume| !creates_source(volume));
+    let (mut binds, mut mounts) = (Vec::new(), Vec::new());
+    for volume in &container.volumes {
+        let relabel = extended
+            .relabel
+            .get(&volume.target)
+            .filter(|_| can.relabel && can_relabel(volume));
+        if creates_source(volume) || relabel.is_some() {
+            binds.push(bind(volume, relabel));
+        } else {
+            mounts.push(mount(volume, extended.no_copy.contains(&volume.target)));
+        }
+    }
     let own_devices = runtime.devices.iter().map(|text| device(text));
     let fs_group = container.fs_group.map(|group| group.to_string());
     let groups = runtime.groups.iter().cloned().chain(fs_group);
@@ -97,10 +102,8 @@ pub(super) fn body(
             .cpu_shares
             .map(i64::from)
             .or_else(|| shares(isolation.cpu_request, isolation.is_best_effort, can)),
-        cgroup_parent: can
-            .cgroups
-            .filter(|_| isolation.is_best_effort)
-            .map(idle_parent),
+        cgroup_parent: slices::of(isolation.is_best_effort, can)
+            .map(|slice| slices::parent(slice, can)),
         oom_score_adj: isolation
             .is_best_effort
             .then_some(BEST_EFFORT_OOM_SCORE.into()),
@@ -127,12 +130,8 @@ pub(super) fn body(
         pid_mode: runtime.host_pid.then(|| HOST.to_owned()),
         group_add: given(&groups.chain(device_groups(&isolation.devices)).collect()),
         sysctls: Some(runtime.sysctls.clone().into_iter().collect()),
-        binds: Some(made.map(bind).collect()),
-        mounts: Some(
-            there
-                .map(|it| mount(it, extended.no_copy.contains(&it.target)))
-                .collect(),
-        ),
+        binds: Some(binds),
+        mounts: Some(mounts),
         port_bindings: Some(bindings(&container.ports)),
         log_config: Some(HostConfigLogConfig {
             typ: Some("json-file".to_owned()),
@@ -188,13 +187,6 @@ pub(super) fn shares(request: Option<u32>, is_best_effort: bool, can: Capabiliti
 pub(super) fn quota(millis: u32, can: Capabilities) -> i64 {
     let most = can.processors.saturating_mul(1_000).max(MIN_CPU_MILLIS);
     i64::from(millis.clamp(MIN_CPU_MILLIS, most)) * CPU_PERIOD / 1_000
-}
-
-fn idle_parent(driver: CgroupDriver) -> String {
-    match driver {
-        CgroupDriver::Cgroupfs => format!("/{IDLE_SLICE}"),
-        CgroupDriver::Systemd => IDLE_SLICE.to_owned(),
-    }
 }
 
 /// Maps the device files of a task's items to the same paths. Unlike in [`device`], a path may contain colons.
@@ -272,10 +264,22 @@ fn creates_source(volume: &Volume) -> bool {
     volume.create && volume.source.starts_with('/')
 }
 
+/// Only the bind syntax has labels. It cannot express a path with a colon, and would create a missing directory.
+fn can_relabel(volume: &Volume) -> bool {
+    let source = Path::new(&volume.source);
+    let has_colon = volume.source.contains(':') || volume.target.contains(':');
+    source.is_absolute() && !has_colon && (volume.create || source.exists())
+}
+
 /// Formats a volume in bind syntax, for which the runtime creates a missing source.
-fn bind(volume: &Volume) -> String {
+fn bind(volume: &Volume, relabel: Option<&Relabel>) -> String {
     let mode = if volume.read_only { "ro" } else { "rw" };
-    format!("{}:{}:{mode}", volume.source, volume.target)
+    let label = match relabel {
+        Some(Relabel::Shared) => ",z",
+        Some(Relabel::Private) => ",Z",
+        None => "",
+    };
+    format!("{}:{}:{mode}{label}", volume.source, volume.target)
 }
 
 /// With `no_copy`, the runtime does not fill an empty volume from the image.
@@ -320,7 +324,11 @@ fn bindings(ports: &[Port]) -> HashMap<String, Option<Vec<PortBinding>>> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use starling_runner::cgroup::IDLE_SLICE;
+    use starling_wire::options::ContainerOptions;
+
     use super::*;
+    use crate::containers::client::CgroupDriver;
     use crate::containers::tests::launch;
 
     const ALL_LIMITS: Capabilities = Capabilities {
@@ -328,6 +336,8 @@ mod tests {
         limit_memory: true,
         limit_pids: true,
         cgroups: Some(CgroupDriver::Systemd),
+        use_own_slice: false,
+        relabel: false,
         processors: 2,
     };
 
@@ -377,6 +387,7 @@ mod tests {
             limit_pids: false,
             cgroups: None,
             processors: 1,
+            ..ALL_LIMITS
         };
         let (body, mut unsupported) = made(&launch, unable);
         unsupported.sort_unstable();
@@ -413,6 +424,62 @@ mod tests {
             .options
             .cpu_shares = Some(77);
         assert_eq!(settings(&launch, rootless).0, Some(77));
+    }
+
+    #[test]
+    fn a_container_runs_below_the_slice_of_the_service() {
+        let can = Capabilities {
+            use_own_slice: true,
+            ..ALL_LIMITS
+        };
+        let host = made(&launch(), can).0.host_config.unwrap();
+        assert_eq!(
+            host.cgroup_parent.as_deref(),
+            Some("starling-containers.slice")
+        );
+    }
+
+    #[test]
+    fn only_requested_and_own_mounts_are_labelled_for_selinux() {
+        let mut launch = launch();
+        let container = launch.container.as_mut().unwrap();
+        let volumes = [
+            "/proc/self:/own:ro",
+            "/dev:/private",
+            "/sys:/plain",
+            "/absent:/absent",
+        ];
+        container.volumes = volumes.map(|text| text.parse().unwrap()).to_vec();
+        container.relabel_below(Path::new("/proc"));
+        ContainerOptions::edit(&mut container.runtime.labels, |options| {
+            options.relabel.extend(
+                ["/private", "/absent"].map(|target| (target.to_owned(), Relabel::Private)),
+            );
+        });
+        let host = made(
+            &launch,
+            Capabilities {
+                relabel: true,
+                ..ALL_LIMITS
+            },
+        )
+        .0
+        .host_config
+        .unwrap();
+        assert_eq!(
+            host.binds.unwrap(),
+            ["/proc/self:/own:ro,z", "/dev:/private:rw,Z"]
+        );
+        assert_eq!(host.mounts.unwrap().len(), 2);
+        assert_eq!(
+            made(&launch, ALL_LIMITS)
+                .0
+                .host_config
+                .unwrap()
+                .binds
+                .unwrap(),
+            [""; 0]
+        );
     }
 
     #[test]

@@ -5,16 +5,22 @@ use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::models::ImageInspect;
-use bollard::query_parameters::{CreateImageOptions, InspectImageOptions, RemoveImageOptions};
+use bollard::query_parameters::{
+    CreateImageOptions, InspectImageOptions, RemoveImageOptions, TagImageOptions,
+};
 use futures::future::{BoxFuture, Shared as FutureShared, WeakShared};
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
+use starling_runner::launch::ExecEvent;
 use starling_sorted::SortedMap;
+use starling_wire::container::ImageName;
 use starling_wire::{Container, ImageId, Pull, TaskId};
 use tokio::time::timeout;
 
 use super::client::{RuntimeClient, StartError, is_missing};
 use super::image_cache::ImagePin;
+use super::latest::LookupError;
+use super::own_tags::has_tag;
 use super::registries::Login;
 use super::{Shared, pinned, registries};
 
@@ -69,7 +75,14 @@ pub(super) async fn ensure<'a>(
     let (reference, image) = match pinned::for_arch(container, &client.facts.arch) {
         Some(wanted) => {
             pins.push(shared.image_cache.pin(&wanted.id).await);
-            by_id(shared, client, (&name, wanted), container.pull, task).await?
+            let (reference, image) =
+                by_id(shared, client, (&name, wanted), container.pull, task).await?;
+            if let Some(id) = &image.id
+                && !has_tag(&image, &shared.own_tags.tag(wanted))
+            {
+                shared.own_tags.add(client, id, wanted).await;
+            }
+            (reference, image)
         }
         None => {
             let image = by_name(shared, client, &name, container.pull, task).await?;
@@ -92,7 +105,7 @@ async fn by_id(
     policy: Pull,
     task: TaskId,
 ) -> Result<(String, ImageInspect), StartError> {
-    if let Some(found) = pinned::locate(client, name, wanted).await? {
+    if let Some(found) = pinned::locate(shared, client, name, wanted).await? {
         return Ok(found);
     }
     let begin = || {
@@ -100,7 +113,10 @@ async fn by_id(
         let (name, wanted) = (name.to_owned(), wanted.clone());
         async move {
             // Another fetch may have ended a moment ago.
-            if pinned::locate(&client, &name, &wanted).await?.is_some() {
+            if pinned::locate(&shared, &client, &name, &wanted)
+                .await?
+                .is_some()
+            {
                 return Ok(());
             }
             pinned::fetch(&shared, &client, (&name, &wanted), policy, task).await
@@ -108,7 +124,7 @@ async fn by_id(
         .boxed()
     };
     shared.fetches.join(&wanted.id, begin).await?;
-    let found = pinned::locate(client, name, wanted).await?;
+    let found = pinned::locate(shared, client, name, wanted).await?;
     found.ok_or_else(|| {
         StartError::Refused(format!("image {name} was removed while a task started"))
     })
@@ -123,7 +139,7 @@ async fn by_name(
     task: TaskId,
 ) -> Result<ImageInspect, StartError> {
     if policy == Pull::Always {
-        pull(shared, client, name, task).await?;
+        pull_unless_down(shared, client, name, task).await?;
     }
     let mut image = find(client, name).await?;
     if image.is_none() && policy == Pull::Missing {
@@ -137,7 +153,7 @@ async fn by_name(
                 fetch(&shared, &client, &name, task).await?;
                 if let Some(image) = find(&client, &name).await? {
                     shared.image_cache.record(&name, &image);
-                    shared.image_cache.trim(&client).await;
+                    shared.trim_images(&client).await;
                 }
                 Ok(())
             }
@@ -156,6 +172,31 @@ async fn by_name(
             "image {name} is not on this node, and its pull policy is `{policy}`"
         ))
     })
+}
+
+/// Pulls an image. While its registry is down or limits requests, the image that the node has is good enough: a service
+/// must return from a crash during an outage of the internet.
+async fn pull_unless_down(
+    shared: &Shared,
+    client: &RuntimeClient,
+    name: &str,
+    task: TaskId,
+) -> Result<(), StartError> {
+    let is_present = find(client, name).await?.is_some();
+    let cause = if is_present && shared.pauses.is_paused(name) {
+        LookupError::RateLimited.to_string()
+    } else {
+        match pull(shared, client, name, task).await {
+            Err(StartError::Refused(cause)) if is_present && !registries::is_denial(&cause) => {
+                cause
+            }
+            pulled => return pulled,
+        }
+    };
+    let warning = format!("task {task} starts from the image {name} that this node has: {cause}");
+    // Sending fails only if the daemon is shutting down.
+    let _ = shared.events.send(ExecEvent::Warning(warning)).await;
+    Ok(())
 }
 
 /// Inspects an image. Returns `None` if the runtime does not have it.
@@ -185,12 +226,20 @@ pub(super) async fn remove(client: &RuntimeClient, name: &str) -> Result<(), Err
     }
 }
 
+/// Gives an image the further name `REPOSITORY:TAG`.
+pub(super) async fn add_tag(client: &RuntimeClient, image: &str, name: &str) -> Result<(), Error> {
+    let name = ImageName::of(name);
+    let options = TagImageOptions {
+        repo: Some(name.path.to_owned()),
+        tag: name.tag.map(str::to_owned),
+    };
+    client.docker.tag_image(image, Some(options)).await
+}
+
 /// Adds `:latest` to an untagged name, for which the runtime would otherwise pull every tag.
 pub(super) fn full_name(image: &str) -> String {
-    let has_tag = image
-        .rsplit_once(':')
-        .is_some_and(|(_, tag)| !tag.contains('/'));
-    if has_tag || image.contains('@') {
+    let name = ImageName::of(image);
+    if name.tag.is_some() || name.digest.is_some() {
         image.to_owned()
     } else {
         format!("{image}:latest")
@@ -248,6 +297,28 @@ pub(super) enum Layers {
 }
 
 pub(super) async fn pull_with(
+    shared: &Shared,
+    client: &RuntimeClient,
+    name: &str,
+    login: Option<Login>,
+    layers: Layers,
+) -> Result<(), StartError> {
+    let pulled = request_pull(shared, client, name, login, layers).await;
+    match &pulled {
+        Ok(()) => {
+            if let Some(image) = find(client, name).await? {
+                shared.digests.confirm_pull(name, &image);
+            }
+        }
+        Err(StartError::Refused(cause)) if registries::is_rate_limit(cause) => {
+            shared.pauses.begin(name)
+        }
+        Err(_) => {}
+    }
+    pulled
+}
+
+async fn request_pull(
     shared: &Shared,
     client: &RuntimeClient,
     name: &str,

@@ -2,24 +2,22 @@
 //! are never evicted.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bollard::errors::Error;
-use bollard::models::ImageInspect;
+use bollard::models::{ImageInspect, ImageSummary};
 use bollard::query_parameters::InspectImageOptions;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use starling_replace::{Durability, replace};
 use starling_sorted::{Order as _, SortedMap};
-use starling_wire::codec;
 
 use super::client::{RuntimeClient, is_missing};
 use super::image;
+use super::own_tags::OwnTags;
+use super::state_file::StateFile;
 
 /// Name of the cache index in the executors' directory.
 const FILE: &str = "images";
-/// Maximum size of the index, in bytes.
-const MAX_FILE_SIZE: usize = 8 << 20;
 
 /// A cached image.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +33,7 @@ struct Row {
 /// The cached images, by name.
 #[derive(Debug)]
 pub(super) struct ImageCache {
-    file: PathBuf,
+    file: StateFile,
     max_bytes: u64,
     rows: Mutex<SortedMap<String, Row>>,
     /// Reference counts of images from which a container is about to be created.
@@ -74,10 +72,9 @@ fn next(rows: &SortedMap<String, Row>) -> u64 {
 impl ImageCache {
     /// Loads the index. At most `bound` bytes of unused images are retained.
     pub(super) fn open(dir: &Path, max_bytes: u64) -> Self {
-        let file = dir.join(FILE);
+        let file = StateFile::new(dir, FILE);
         // If the index is lost, its images stay in the runtime as if a user had added them.
-        let rows = std::fs::read(&file).unwrap_or_default();
-        let rows = codec::decode_shared(&rows, MAX_FILE_SIZE).unwrap_or_default();
+        let rows = file.read();
         Self {
             file,
             max_bytes,
@@ -136,9 +133,15 @@ impl ImageCache {
     }
 
     fn save(&self) {
-        let rows = codec::encode(&*self.rows.lock());
-        if let Err(error) = replace(&self.file, &rows, Durability::Cached) {
-            tracing::warn!(%error, "cannot save the image cache index");
+        self.file.write(&*self.rows.lock());
+    }
+
+    /// Takes the sizes from the runtime's list. The containerd store counts unpacked layers only there.
+    pub(super) fn update_sizes(&self, images: &[ImageSummary]) {
+        for row in self.rows.lock().values_mut() {
+            let listed = images.iter().find(|image| image.id == row.id);
+            let bytes = listed.and_then(|image| u64::try_from(image.size).ok());
+            row.bytes = bytes.unwrap_or(row.bytes);
         }
     }
 
@@ -162,7 +165,7 @@ impl ImageCache {
     }
 
     /// Evicts unused images while they exceed the size limit, or the runtime's disk is nearly full.
-    pub(super) async fn trim(&self, client: &RuntimeClient) {
+    pub(super) async fn trim(&self, client: &RuntimeClient, own_tags: &OwnTags) {
         let mut changed = false;
         for (name, row) in self.eviction_candidates() {
             if !self.is_too_large() && !client.is_short_of_space() {
@@ -172,7 +175,7 @@ impl ImageCache {
             if self.pinned.lock().contains_key(&name) {
                 continue;
             }
-            match remove(client, &name, &row.id).await {
+            match remove(client, own_tags, &name, &row.id).await {
                 Ok(()) => {
                     self.rows.lock().remove(&name);
                     changed = true;
@@ -191,18 +194,28 @@ impl ImageCache {
 }
 
 /// Removes an image, unless its name now refers to another image.
-async fn remove(client: &RuntimeClient, name: &str, id: &str) -> Result<(), Error> {
-    match client
+async fn remove(
+    client: &RuntimeClient,
+    own_tags: &OwnTags,
+    name: &str,
+    id: &str,
+) -> Result<(), Error> {
+    let found = match client
         .docker
         .inspect_image(name, None::<InspectImageOptions>)
         .await
     {
-        // Removing by ID would also remove a tag that a user has added.
-        Ok(image) if name == id && image.repo_tags.iter().flatten().count() > 0 => return Ok(()),
-        Ok(image) if image.id.as_deref() == Some(id) => {}
-        Ok(_) => return Ok(()),
-        Err(error) if is_missing(&error) => return Ok(()),
-        Err(error) => return Err(error),
+        Ok(found) if found.id.as_deref() == Some(id) => found,
+        Err(error) if !is_missing(&error) => return Err(error),
+        _ => return Ok(()),
+    };
+    let tags = found.repo_tags.unwrap_or_default();
+    // Removing by ID would also remove a tag that a user has added.
+    if name == id && tags.iter().any(|tag| !own_tags.is_own(tag)) {
+        return Ok(());
+    }
+    for tag in tags.iter().filter(|tag| own_tags.is_own(tag)) {
+        image::remove(client, tag).await?;
     }
     image::remove(client, name).await?;
     tracing::info!(image = %name, "evicted unused image from the cache");

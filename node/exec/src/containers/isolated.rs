@@ -10,7 +10,7 @@ use starling_wire::{Container, Runtime};
 use tokio::net::UnixStream;
 
 use super::client::{CgroupDriver, RuntimeClient, StartError};
-use super::{Containers, Shared, networks};
+use super::{Containers, Shared, networks, slices};
 use crate::projects::{IsolatedTasks, IsolationError};
 
 /// The default capabilities with which a container could forge packets or create device files.
@@ -76,7 +76,11 @@ pub(super) async fn confine(
         bridges.insert(networks::bridge(shared, client, &network).await?);
     }
     let has_systemd = client.can.cgroups == Some(CgroupDriver::Systemd);
-    let slice = shared.isolated.confine(launch, bridges, has_systemd).await;
+    let parent = slices::of(launch.isolation.is_best_effort, client.can);
+    let slice = shared
+        .isolated
+        .confine(launch, bridges, parent, has_systemd)
+        .await;
     Ok(Some(slice.map_err(refused)?.parent()))
 }
 

@@ -1,26 +1,27 @@
-//! Finds the image that a tag has in its registry, through the container runtime. No local tag moves.
+//! Finds the image that a tag has in its registry. No local tag moves.
 
 use std::time::Duration;
 
+use bollard::auth::DockerCredentials;
 use bollard::models::ImageInspect;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use starling_outbound::registry::RegistryError;
 use starling_sorted::SortedMap;
 use starling_wire::ImageId;
+use starling_wire::container::ImageName;
 use tokio::time::{Instant, timeout};
 
 use super::Containers;
-use super::client::{RuntimeClient, StartError};
+use super::client::{ImageStore, RuntimeClient, StartError};
 use super::image::{Layers, find, full_name, pull_with};
 use super::pinned::fingerprint;
 use super::registries::{self, Login};
 
-/// Maximum time for a registry to resolve a tag.
+/// Maximum time for the runtime to resolve a tag.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time without lookups after a registry has reported its rate limit.
 const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(30 * 60);
-/// Interval at which the disk space of the runtime is checked.
-pub const EVICTION_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The image to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +52,9 @@ pub enum LookupError {
     RateLimited,
     #[error("the registry did not respond")]
     Timeout,
+    /// The registry lacks the image, or refuses access to it.
+    #[error("{0}")]
+    NotInRegistry(String),
     #[error("{0}")]
     Refused(String),
 }
@@ -58,24 +62,81 @@ pub enum LookupError {
 impl From<StartError> for LookupError {
     fn from(error: StartError) -> Self {
         match error {
-            StartError::Refused(text) if is_rate_limit(&text) => Self::RateLimited,
+            StartError::Refused(text) if registries::is_rate_limit(&text) => Self::RateLimited,
             StartError::Refused(text) => Self::Refused(text),
             StartError::Unreachable(_) => Self::NoRuntime,
         }
     }
 }
 
-/// The runtime passes on the registry's error code, or else the HTTP status.
-fn is_rate_limit(error: &str) -> bool {
-    error
-        .to_ascii_lowercase()
-        .replace(' ', "")
-        .contains("toomanyrequests")
+impl LookupError {
+    fn of(error: &RegistryError, image: &str) -> Self {
+        match error {
+            RegistryError::RateLimited => Self::RateLimited,
+            RegistryError::NotFound => Self::NotInRegistry(error.to_string()),
+            RegistryError::Denied => Self::NotInRegistry(format!(
+                "{error}; check the name, or {}",
+                registries::login_remedy(image)
+            )),
+            _ => Self::Refused(error.to_string()),
+        }
+    }
 }
 
 /// The registries that have reported their rate limit, each with the end of its pause.
 #[derive(Debug, Default)]
 pub(super) struct Pauses(Mutex<SortedMap<String, Instant>>);
+
+impl Pauses {
+    /// Whether the registry of an image is paused.
+    pub(super) fn is_paused(&self, image: &str) -> bool {
+        let mut pauses = self.0.lock();
+        pauses.retain(|_, end| Instant::now() < *end);
+        pauses.contains_key(registries::registry(image))
+    }
+
+    pub(super) fn begin(&self, image: &str) {
+        let registry = registries::registry(image).to_owned();
+        self.0
+            .lock()
+            .insert(registry, Instant::now() + RATE_LIMIT_PAUSE);
+    }
+}
+
+/// The digest of an image in its registry.
+///
+/// Docker may know a way that the daemon lacks, such as a mirror, a proxy or a client certificate. It is asked only
+/// second, because it downloads the manifest, which counts against a rate limit. Podman has no such request.
+async fn remote_digest(
+    client: &RuntimeClient,
+    name: &str,
+    credentials: Option<DockerCredentials>,
+) -> Result<String, LookupError> {
+    let parts = ImageName::of(name);
+    let reference = parts.digest.or(parts.tag).unwrap_or_default();
+    let repository = registries::repository(name);
+    let registry = registries::direct(client, repository.host, credentials.clone());
+    let error = match registry.digest(&repository.path, reference).await {
+        Ok(digest) => return Ok(digest),
+        Err(error) => error,
+    };
+    if client.store == ImageStore::Podman || matches!(error, RegistryError::RateLimited) {
+        return Err(LookupError::of(&error, name));
+    }
+    let found = timeout(
+        LOOKUP_TIMEOUT,
+        client.docker.inspect_registry_image(name, credentials),
+    )
+    .await;
+    match (found, &error) {
+        (Ok(Ok(found)), _) => Ok(found.descriptor.digest.unwrap_or_default()),
+        (Ok(Err(own)), RegistryError::Unreachable(_)) => {
+            Err(registries::explain(StartError::of("", &own), name).into())
+        }
+        (Err(_), RegistryError::Unreachable(_)) => Err(LookupError::Timeout),
+        _ => Err(LookupError::of(&error, name)),
+    }
+}
 
 fn describe(repo_digest: String, image: Option<&ImageInspect>) -> Latest {
     let image = image.map(|image| ImageId {
@@ -100,25 +161,23 @@ impl Containers {
         let layers = match lookup {
             Lookup::Local => {
                 let image = find(&client, &name).await?;
-                let digest = image.as_ref().and_then(super::transfer::registry_digest);
-                return Ok(describe(
-                    digest.cloned().unwrap_or_default(),
-                    image.as_ref(),
-                ));
+                let digest = image.as_ref().map(|image| {
+                    self.shared
+                        .digests
+                        .provenance(client.store, &name, image)
+                        .repo_digest()
+                });
+                return Ok(describe(digest.unwrap_or_default(), image.as_ref()));
             }
             Lookup::Check => Layers::Cancel,
             Lookup::Pull => Layers::Download,
         };
-        let (pauses, registry) = (&self.shared.pauses.0, registries::registry(&name));
-        pauses.lock().retain(|_, end| Instant::now() < *end);
-        if pauses.lock().contains_key(registry) {
+        if self.shared.pauses.is_paused(&name) {
             return Err(LookupError::RateLimited);
         }
         let found = self.ask_registry(&client, &name, login, layers).await;
         if matches!(found, Err(LookupError::RateLimited)) {
-            pauses
-                .lock()
-                .insert(registry.to_owned(), Instant::now() + RATE_LIMIT_PAUSE);
+            self.shared.pauses.begin(&name);
         }
         found
     }
@@ -133,17 +192,9 @@ impl Containers {
         let shared = &self.shared;
         let credentials = registries::choose(shared.docker_config.as_deref(), name, login.clone());
         let credentials = credentials.await.map_err(LookupError::Refused)?;
-        let found = timeout(
-            LOOKUP_TIMEOUT,
-            client.docker.inspect_registry_image(name, credentials),
-        );
-        let found = found.await.map_err(|_| LookupError::Timeout)?;
-        let digest = found
-            .map_err(|error| registries::explain(StartError::of("", &error), name))?
-            .descriptor
-            .digest;
-        let repository = name.rsplit_once(':').map_or(name, |it| it.0);
-        let reference = format!("{repository}@{}", digest.unwrap_or_default());
+        let digest = remote_digest(client, name, credentials).await?;
+        let reference = format!("{}@{digest}", ImageName::of(name).path);
+        shared.digests.confirm(&reference);
         if let Some(image) = find(client, &reference).await? {
             return Ok(describe(reference, Some(&image)));
         }
@@ -169,34 +220,5 @@ impl Containers {
     pub fn log_in_by(&self, logins: std::sync::Weak<dyn registries::Logins>) {
         // A second call changes nothing.
         let _ = self.shared.logins.set(logins);
-    }
-
-    /// Evicts unused images while the disk is nearly full. Those with an ID in `needed` stay.
-    pub async fn evict_images(&self, needed: std::collections::BTreeSet<String>) {
-        self.shared.image_cache.set_needed(needed);
-        let client = self.shared.client.borrow().clone();
-        if let Some(client) = client {
-            self.shared.image_cache.trim(&client).await;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn both_forms_of_a_rate_limit_are_recognised() {
-        let is_limit = |text: &str| {
-            matches!(
-                StartError::Refused(text.into()).into(),
-                LookupError::RateLimited
-            )
-        };
-        assert!(is_limit(
-            "toomanyrequests: You have reached your pull rate limit"
-        ));
-        assert!(is_limit("unexpected status: 429 Too Many Requests"));
-        assert!(!is_limit("manifest unknown"));
     }
 }

@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -14,10 +15,11 @@ use rustix::io::Errno;
 use starling_runner::client::ExecConfig;
 use starling_runner::runner::{Key, Signals};
 use starling_runner::{is_cancelled, monotonic, paths};
-use starling_sorted::SortedMap;
+use starling_sorted::{SortedMap, SortedSet};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::Command;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::{ContainerAddress, Containers};
@@ -38,8 +40,15 @@ type Renewal = (ContainerAddress, u64);
 #[derive(Debug)]
 pub(super) struct Leases {
     config: ExecConfig,
-    /// The tasks whose leases must be cancelled at their end, with the latest expiry.
-    tasks: Mutex<SortedMap<Key, u64>>,
+    /// The leases that must be cancelled at the end of their tasks.
+    tasks: Mutex<SortedMap<Key, Lease>>,
+}
+
+#[derive(Debug, Default)]
+struct Lease {
+    until: u64,
+    /// Every address that the guard has got. A container is first known by its name, and after a rename by its ID.
+    addresses: SortedSet<ContainerAddress>,
 }
 
 impl Leases {
@@ -88,8 +97,14 @@ impl Leases {
 impl Containers {
     /// Has a task's containers killed at `until`, unless the lease is renewed.
     pub(crate) fn lease(&self, key: Key, until: u64) {
-        let is_first = self.shared.leases.tasks.lock().insert(key, until).is_none();
-        for address in self.addresses(key) {
+        let addresses = self.addresses(key);
+        let mut tasks = self.shared.leases.tasks.lock();
+        let is_first = !tasks.contains_key(&key);
+        let lease = tasks.entry(key).or_default();
+        lease.until = until;
+        lease.addresses.extend(addresses.iter().cloned());
+        drop(tasks);
+        for address in addresses {
             if let Err(error) = self.shared.leases.send(&(address, until))
                 && is_first
             {
@@ -100,16 +115,32 @@ impl Containers {
 
     /// Sends the lease to the guard again, under the container's ID.
     pub(super) fn repeat_lease(&self, key: Key) {
-        let until = self.shared.leases.tasks.lock().get(&key).copied();
+        let until = self
+            .shared
+            .leases
+            .tasks
+            .lock()
+            .get(&key)
+            .map(|lease| lease.until);
         until.into_iter().for_each(|until| self.lease(key, until));
     }
 
     pub(super) fn end_lease(&self, key: Key) {
-        if self.shared.leases.tasks.lock().remove(&key).is_some() {
-            for address in self.addresses(key) {
-                // Otherwise the guard finds at the expiry that the container has ended.
-                let _ = self.shared.leases.send(&(address, u64::MAX));
-            }
+        let Some(mut lease) = self.shared.leases.tasks.lock().remove(&key) else {
+            return;
+        };
+        lease.addresses.extend(self.addresses(key));
+        for address in lease.addresses {
+            // Otherwise the guard finds at the expiry that the container has ended.
+            let _ = self.shared.leases.send(&(address, u64::MAX));
+        }
+    }
+
+    /// Cancels the leases of all tasks that are not `running`, so that the guard does not outlive a shutdown.
+    pub(super) fn end_leases_except(&self, running: &SortedSet<Key>) {
+        let leased = Vec::from_iter(self.shared.leases.tasks.lock().keys().copied());
+        for key in leased.into_iter().filter(|key| !running.contains(key)) {
+            self.end_lease(key);
         }
     }
 
@@ -145,10 +176,14 @@ async fn guard() -> io::Result<()> {
     let mut checks = interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     checks.reset();
+    let mut terminate = signal(SignalKind::terminate())?;
     loop {
         tokio::select! {
             biased;
             line = lines.next_line() => leases.extend(serde_json::from_str::<Renewal>(&line?.ok_or(io::ErrorKind::UnexpectedEof)?)),
+            // At the end of a shutdown, systemd sends this signal and waits for every process. The runtime has stopped by
+            // then, so the guard could not kill anything. While it runs, the leases are still enforced.
+            _ = terminate.recv() => leases.retain(|container: &ContainerAddress, _| UnixStream::connect(&container.socket).is_ok()),
             _ = checks.tick() => {
                 kill_expired(&mut leases).await;
                 if leases.is_empty() {

@@ -21,7 +21,7 @@ use super::group::Plan;
 use super::labels::{self, Origin};
 use super::notes::{Note, Notes};
 use super::tests::launch;
-use super::{Containers, ContainersConfig, Sockets};
+use super::{Containers, ContainersConfig, Lookup, Sockets};
 
 /// Timeout for every wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -458,5 +458,130 @@ async fn a_sandbox_is_not_created_before_the_images_of_all_steps_are_present() {
     assert!(
         outcome.contains("first") && outcome.contains("absent"),
         "{outcome}"
+    );
+}
+
+#[tokio::test]
+async fn a_runtime_is_found_although_its_handshake_is_slow() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mock = Mock::new(dir.path(), |_, path| match path {
+        "/version" => (200, "{}".to_owned(), Duration::from_secs(4)),
+        "/containers/json" | "/networks" => (200, "[]".to_owned(), Duration::ZERO),
+        _ => (200, "{}".to_owned(), Duration::ZERO),
+    });
+    let (_containers, mut events) = open(dir.path(), &mock).await;
+    let event = timeout(TIMEOUT, events.recv()).await.expect("it connects");
+    assert!(
+        matches!(event, Some(ExecEvent::Containers(Some(_)))),
+        "{event:?}"
+    );
+}
+
+#[tokio::test]
+async fn the_cause_of_a_failing_runtime_is_reported() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mock = Mock::new(dir.path(), |_, _| {
+        (
+            500,
+            r#"{"message":"database is locked"}"#.to_owned(),
+            Duration::ZERO,
+        )
+    });
+    let (containers, _events) = open(dir.path(), &mock).await;
+    assert_eq!(
+        containers.problem(),
+        Some(format!("{}: database is locked", mock.path.display()))
+    );
+}
+
+/// Podman cannot ask a registry, and lists a digest also for an image that no registry has.
+#[tokio::test]
+async fn podmans_image_is_a_registrys_once_the_registry_has_confirmed_it() {
+    let registry = tokio::net::TcpListener::bind("127.0.0.1:0")
+        .await
+        .expect("a port");
+    let host = registry.local_addr().expect("an address");
+    let digest = format!("sha256:{}", "1".repeat(64));
+    let response = format!("HTTP/1.1 200 OK\r\nDocker-Content-Digest: {digest}\r\n\r\n");
+    starling_spawn::spawn(async move {
+        while let Ok((mut stream, _)) = registry.accept().await {
+            let mut request = [0; 4_096];
+            if stream.read(&mut request).await.is_ok()
+                && request.starts_with(b"HEAD /v2/web/manifests/1 ")
+            {
+                let _ = stream.write_all(response.as_bytes()).await;
+            }
+        }
+    });
+    let (name, repo_digest) = (format!("{host}/web:1"), format!("{host}/web@{digest}"));
+    let image = json!({"Id": "sha256:2", "RepoDigests": [&repo_digest]}).to_string();
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mock = Mock::new(dir.path(), move |_, path| {
+        let (status, body) = match path {
+            "/version" => (
+                200,
+                r#"{"Components":[{"Name":"Podman Engine","Version":"5.8.2"}]}"#,
+            ),
+            "/containers/json" | "/networks" => (200, "[]"),
+            _ if path.starts_with("/images/") => (200, &*image),
+            _ if path.starts_with("/distribution/") => (404, r#"{"message":"not supported"}"#),
+            _ => (200, "{}"),
+        };
+        (status, body.to_owned(), Duration::ZERO)
+    });
+    let (containers, _events) = open(dir.path(), &mock).await;
+    let recorded = async || {
+        containers
+            .image_details(&name)
+            .await
+            .expect("it exists")
+            .1
+            .repo_digest
+    };
+    assert_eq!(recorded().await, "");
+    let latest = containers.latest_image(&name, Lookup::Check, None).await;
+    assert_eq!(
+        latest.expect("the registry responds").repo_digest,
+        repo_digest
+    );
+    assert_eq!(recorded().await, repo_digest);
+}
+
+/// A lease that stays in force keeps the guard alive, and systemd waits for that at a shutdown.
+#[tokio::test]
+async fn a_shutdown_cancels_the_lease_under_each_name_of_a_container() {
+    use std::io::Read as _;
+
+    use rustix::fs::{CWD, Mode, OFlags};
+
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = dir.path().join(starling_runner::paths::LEASES);
+    rustix::fs::mkfifoat(CWD, &path, Mode::RUSR | Mode::WUSR).expect("a pipe");
+    let pipe = rustix::fs::open(&path, OFlags::RDONLY | OFlags::NONBLOCK, Mode::empty());
+    let mut pipe = std::fs::File::from(pipe.expect("it opens"));
+    let state = r#"{"Status":"exited","Running":false,"ExitCode":0}"#;
+    let mock = Mock::of_container(dir.path(), "Podman Engine", state, 0);
+    let mut task = launch();
+    task.lease = Some(starling_runner::monotonic() + 600_000_000_000);
+    let labels = &mut task.container.as_mut().expect("a container").runtime.labels;
+    labels.insert(labels::NAME.to_owned(), "shop-db-1".to_owned());
+    let (containers, mut events) = open(dir.path(), &mock).await;
+    containers.start(vec![task]);
+    while !matches!(
+        timeout(TIMEOUT, events.recv()).await.expect("it ends"),
+        Some(ExecEvent::Ended { .. })
+    ) {}
+    containers.shutdown(TIMEOUT).await;
+    let mut lines = String::new();
+    pipe.read_to_string(&mut lines)
+        .expect("the pipe has no writer");
+    let leases = lines
+        .lines()
+        .map(|line| serde_json::from_str(line).expect("a renewal"));
+    let mut last = std::collections::BTreeMap::<super::ContainerAddress, u64>::new();
+    last.extend(leases.collect::<Vec<(_, _)>>());
+    assert!(
+        last.len() > 1 && last.values().copied().all(starling_runner::is_cancelled),
+        "{lines}"
     );
 }

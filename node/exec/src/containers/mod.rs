@@ -12,6 +12,7 @@ mod adopt;
 mod anonymous;
 mod client;
 mod create;
+mod disk;
 mod exits;
 mod foreign;
 mod group;
@@ -31,19 +32,24 @@ pub(crate) mod mounts;
 mod networks;
 mod notes;
 mod output;
+mod own_tags;
 mod pause;
 mod pinned;
 mod probe;
+mod provenance;
 mod registries;
 mod removal;
 mod resize;
+mod resolv_conf;
 mod resolvers;
 mod resume;
 mod sandbox;
 mod secrets;
 mod sidecar;
+mod slices;
 mod sockets;
 mod startup;
+mod state_file;
 mod storage;
 mod subpaths;
 mod transfer;
@@ -78,7 +84,9 @@ use image::Fetches;
 use image_cache::ImageCache;
 use labels::Origin;
 use notes::Notes;
+use own_tags::OwnTags;
 pub(crate) use pause::{ContainerAddress, Pausable};
+use provenance::ConfirmedDigests;
 use removal::remove;
 use worker::Worker;
 
@@ -86,10 +94,10 @@ pub use anonymous::MountedVolumes;
 pub use foreign::{ForeignContainer, ForeignMount};
 pub use identity::{HostIdentity, identify};
 pub use image::{image_runs, processors_for};
-pub use latest::{EVICTION_INTERVAL, Latest, Lookup, LookupError};
+pub use latest::{Latest, Lookup, LookupError};
 pub use mounts::share_with_group;
 pub use networks::shared_networks;
-pub use pinned::{ImageDetails, PrefetchError};
+pub use pinned::{ImageDetails, PrefetchError, RecordedImages};
 pub use registries::{Login, Logins};
 pub use resolvers::{Resolvers, SharedNetwork};
 pub use secrets::secret_variable;
@@ -109,6 +117,8 @@ const MIN_FREE_SPACE: u64 = 16 << 20;
 const EXIT_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time to look up containers that were reported as lost, after the runtime reconnects.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum length of the runtime's problem, in bytes. It becomes a label of the node.
+const MAX_PROBLEM: usize = 256;
 /// Maximum wait for container removal at shutdown.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -151,6 +161,8 @@ struct Shared {
     client: watching::Sender<Option<Arc<RuntimeClient>>>,
     /// Whether a runtime has responded since the daemon started.
     has_connected: AtomicBool,
+    /// Why the last attempt to connect to an existing socket has failed.
+    problem: Mutex<Option<String>>,
     /// Whether the runtime's disk is full.
     full: AtomicBool,
     /// Notified when a worker suspects that the runtime is unreachable.
@@ -170,6 +182,10 @@ struct Shared {
     pauses: latest::Pauses,
     logins: OnceLock<std::sync::Weak<dyn Logins>>,
     image_cache: ImageCache,
+    own_tags: OwnTags,
+    digests: ConfirmedDigests,
+    /// Set once systemd knows which slices yield the CPU.
+    idle_slices: tokio::sync::OnceCell<()>,
     slots: Slots,
     /// Fetches missing images from other nodes.
     source: OnceLock<Arc<dyn ImageSource>>,
@@ -224,6 +240,7 @@ impl Containers {
             boot: procfs::boot_id(),
             client: watching::Sender::new(None),
             has_connected: AtomicBool::new(false),
+            problem: Mutex::default(),
             full: AtomicBool::new(false),
             recheck: Notify::new(),
             tracked: Mutex::default(),
@@ -238,6 +255,9 @@ impl Containers {
             pauses: latest::Pauses::default(),
             logins: OnceLock::new(),
             image_cache: ImageCache::open(&logs.dir, config.image_cache),
+            own_tags: OwnTags::open(&logs.dir),
+            digests: ConfirmedDigests::open(&logs.dir),
+            idle_slices: tokio::sync::OnceCell::new(),
             slots: Slots::open(&logs.dir)?,
             source: OnceLock::new(),
             resolvers: OnceLock::new(),
@@ -267,6 +287,13 @@ impl Containers {
     /// The current container runtime. `None` if it is unreachable or its disk is full.
     pub fn engine(&self) -> Option<ContainerRuntime> {
         self.shared.facts()
+    }
+
+    /// Why the node accepts no containers, although it has a runtime.
+    pub fn problem(&self) -> Option<String> {
+        let is_full = self.shared.full.load(Ordering::Relaxed);
+        let problem = self.shared.problem.lock().clone();
+        problem.or_else(|| is_full.then(|| "its disk is full".to_owned()))
     }
 
     /// The main PIDs of running containers, kept up to date.
@@ -348,6 +375,7 @@ impl Executor for Containers {
             self.shared
                 .isolated
                 .release(|key, is_process| !is_process && !running.contains(key));
+            self.end_leases_except(&running);
             self.shared.tracked.lock().clear();
             let _ = timeout(REMOVE_TIMEOUT, self.shared.sweep_networks()).await;
         })
@@ -391,6 +419,21 @@ impl Shared {
         self.client.send_replace(Some(client));
         self.check_disk();
         let _ = timeout(LOOKUP_TIMEOUT, self.all_looked_up()).await;
+    }
+
+    fn note_problem(&self, mut problem: Option<String>) {
+        if let Some(text) = &mut problem {
+            text.truncate(text.floor_char_boundary(MAX_PROBLEM));
+        }
+        let mut noted = self.problem.lock();
+        if let Some(problem) = problem.as_ref().filter(|_| *noted != problem) {
+            tracing::warn!(%problem, "cannot connect to the container runtime; retrying");
+        }
+        *noted = problem;
+    }
+
+    async fn trim_images(&self, client: &RuntimeClient) {
+        self.image_cache.trim(client, &self.own_tags).await;
     }
 
     /// The container runtime, if it can accept more containers.

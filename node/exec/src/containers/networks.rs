@@ -78,10 +78,15 @@ pub(super) fn flatten(runtime: &mut Runtime) {
 /// The name of a container's network, with the suffix for internal networks.
 fn called(runtime: &Runtime, name: &str) -> String {
     if runtime.options.internal_networks.contains(name) {
-        format!("{name}{INTERNAL}")
+        internal(name)
     } else {
         name.to_owned()
     }
+}
+
+/// The name of an internal network, which a regular network of the same job name cannot have.
+pub(super) fn internal(name: &str) -> String {
+    format!("{name}{INTERNAL}")
 }
 
 /// The attachment to a container's first network, if any. Only one network can be attached at creation.

@@ -1,14 +1,17 @@
 //! Finding and fetching the exact image that a version of a job records, whatever its tag names by now.
 
+use std::collections::BTreeSet;
+
 use bollard::models::ImageInspect;
-use bollard::query_parameters::{ListImagesOptions, TagImageOptions};
+use bollard::query_parameters::ListImagesOptions;
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::{Container, ImageId, JobId, Pull, StaticHash, TaskId};
 
 use super::client::{RuntimeClient, StartError, request_failed};
-use super::image::{ensure, find, full_name, image_runs, pull};
+use super::image::{add_tag, ensure, find, full_name, image_runs, pull};
+use super::provenance::Provenance;
 use super::transfer::{ImageFacts, made_of};
 use super::{Containers, Shared};
 use crate::RuntimeError;
@@ -21,6 +24,8 @@ pub struct ImageDetails {
     pub fingerprint: String,
     /// See [`ImageId::repo_digest`].
     pub repo_digest: String,
+    /// The digest that the runtime lists, if no registry has confirmed it.
+    pub unconfirmed_digest: String,
     /// When the image was built, in RFC 3339 format; empty if unknown.
     pub created: String,
     /// When the image was last tagged in this runtime, in RFC 3339 format; empty if unknown.
@@ -29,6 +34,15 @@ pub struct ImageDetails {
     pub cached: bool,
     /// The paths at which the image declares volumes.
     pub volumes: Vec<String>,
+}
+
+/// The images that the versions of jobs record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecordedImages {
+    /// Those that a start or a rollback can need. The node keeps the ones that it has, unless it evicts them.
+    pub all: Vec<ImageId>,
+    /// The IDs of those that are never evicted.
+    pub needed: BTreeSet<String>,
 }
 
 /// Why [`Containers::prefetch`] did not get an image.
@@ -48,17 +62,38 @@ impl Containers {
         let client = self.shared.client.borrow().clone()?;
         let name = full_name(name);
         let image = find(&client, &name).await.ok()??;
-        let tagged = image.metadata.clone().and_then(|it| it.last_tag_time);
-        let repo_digest = super::transfer::registry_digest(&image);
+        let provenance = self.shared.digests.provenance(client.store, &name, &image);
         let details = ImageDetails {
             fingerprint: fingerprint(&image),
-            repo_digest: repo_digest.cloned().unwrap_or_default(),
+            repo_digest: provenance.repo_digest(),
+            unconfirmed_digest: match &provenance {
+                Provenance::Unconfirmed(digest) => digest.clone(),
+                Provenance::Registry(_) | Provenance::Local => String::new(),
+            },
             created: image.created.clone().unwrap_or_default(),
-            tagged: tagged.unwrap_or_default(),
+            tagged: self.shared.own_tags.tagged_at(&image).await,
             cached: self.shared.image_cache.contains(&name, &image),
             volumes: declared_volumes(&image),
         };
-        Some((ImageFacts::new(name, image)?, details))
+        Some((ImageFacts::new(name, image, &provenance)?, details))
+    }
+
+    /// Tags the recorded images that the runtime has, and evicts unused ones while the cache or the disk is too full.
+    pub async fn keep_images(&self, recorded: &RecordedImages) -> Result<(), RuntimeError> {
+        let shared = &self.shared;
+        shared.image_cache.set_needed(recorded.needed.clone());
+        let Some(client) = shared.client.borrow().clone() else {
+            return Ok(());
+        };
+        let images = client.docker.list_images(None::<ListImagesOptions>).await;
+        let images = images.map_err(request_failed)?;
+        shared
+            .own_tags
+            .update(&client, &images, &recorded.all)
+            .await;
+        shared.image_cache.update_sizes(&images);
+        shared.trim_images(&client).await;
+        Ok(())
     }
 
     /// Copies a job's recorded image from another node, unless it is here already or a task could pull it from a registry.
@@ -79,10 +114,8 @@ impl Containers {
     pub async fn add_image_name(&self, image: &str, name: &str) -> Result<(), RuntimeError> {
         let (client, name) = (self.shared.client.borrow().clone(), full_name(name));
         let client = client.ok_or_else(|| self.shared.unavailable())?;
-        if let (None, Some(options)) = (self.inspect_image(&name).await?, tag_options(&name)) {
-            client
-                .docker
-                .tag_image(image, Some(options))
+        if self.inspect_image(&name).await?.is_none() {
+            add_tag(&client, image, &name)
                 .await
                 .map_err(request_failed)?;
         }
@@ -150,6 +183,7 @@ fn is_same_image(image: &ImageInspect, wanted: &ImageId) -> bool {
 
 /// The recorded image, and the reference by which the runtime knows it: `name` if that still fits, else its ID.
 pub(super) async fn locate(
+    shared: &Shared,
     client: &RuntimeClient,
     name: &str,
     wanted: &ImageId,
@@ -165,6 +199,9 @@ pub(super) async fn locate(
         }
     }
     // A runtime with another kind of image store knows the image by another ID.
+    if let Some((_, image)) = at(&shared.own_tags.tag(wanted)).await? {
+        return Ok(image.id.clone().map(|id| (id, image)));
+    }
     let all = client.docker.list_images(None::<ListImagesOptions>).await;
     for image in all.map_err(|error| StartError::of("listing images: ", &error))? {
         if let Some(found) = at(&image.id).await? {
@@ -188,7 +225,7 @@ pub(super) async fn fetch(
         let copied = source.bring_by_id(name, &wanted.id, task).await;
         problems.extend(copied.err());
     }
-    let mut found = locate(client, name, wanted).await?;
+    let mut found = locate(shared, client, name, wanted).await?;
     if found.is_none() && policy != Pull::Never {
         // Pulling by name must not take the tag from an image that a user put here.
         let reference = match &*wanted.repo_digest {
@@ -197,7 +234,7 @@ pub(super) async fn fetch(
         };
         if let Some(reference) = reference {
             match pull(shared, client, reference, task).await {
-                Ok(()) => found = locate(client, name, wanted).await?,
+                Ok(()) => found = locate(shared, client, name, wanted).await?,
                 Err(StartError::Refused(problem)) => problems.push(problem),
                 Err(silence) => return Err(silence),
             }
@@ -218,7 +255,7 @@ pub(super) async fn fetch(
         || (!wanted.node.is_empty() && tag(shared, client, name, &reference).await?);
     let key = if is_tagged { name } else { &reference };
     shared.image_cache.record(key, &image);
-    shared.image_cache.trim(client).await;
+    shared.trim_images(client).await;
     Ok(())
 }
 
@@ -231,20 +268,12 @@ async fn tag(
 ) -> Result<bool, StartError> {
     let current = find(client, name).await?;
     let is_free = current.is_none_or(|image| shared.image_cache.contains(name, &image));
-    let Some(options) = tag_options(name).filter(|_| is_free) else {
+    if !is_free {
         return Ok(false);
-    };
-    let tagged = client.docker.tag_image(id, Some(options)).await;
+    }
+    let tagged = add_tag(client, id, name).await;
     tagged.map_err(|error| StartError::of(&format!("tagging image {name}: "), &error))?;
     Ok(true)
-}
-
-fn tag_options(name: &str) -> Option<TagImageOptions> {
-    let (repository, tag) = name.rsplit_once(':')?;
-    Some(TagImageOptions {
-        repo: Some(repository.to_owned()),
-        tag: Some(tag.to_owned()),
-    })
 }
 
 /// An image ID as `docker images` shows it.

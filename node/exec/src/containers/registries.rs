@@ -1,25 +1,33 @@
-//! Credentials for private registries. A runtime is never logged in, so each pull request carries credentials. They are
+//! The registries of images, and their credentials. A runtime is never logged in, so each pull request carries credentials. They are
 //! a secret of the project, or are read from the files of `docker login` for every pull. The crate `docker_credential` reads the same files, but has no
 //! timeout for credential helpers.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use super::client::StartError;
 use bollard::auth::DockerCredentials;
 use data_encoding::BASE64;
 use futures::future::BoxFuture;
 use serde::Deserialize;
+use starling_outbound::registry::{Credentials, Registry};
 use starling_sorted::SortedMap;
 use starling_wire::JobId;
+use starling_wire::container::ImageName;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::client::{RuntimeClient, StartError};
+
 /// The default registry, as `docker login` writes it.
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";
+/// The host that serves the images of Docker Hub.
+const DOCKER_HUB_API: &str = "registry-1.docker.io";
+/// The directories in which Docker and Podman look for the CA certificates of a registry, below its host.
+const CA_DIRECTORIES: [&str; 2] = ["/etc/docker/certs.d", "/etc/containers/certs.d"];
 /// The user name by which a credential helper marks its secret as an identity token.
 const TOKEN_USER: &str = "<token>";
 /// Maximum run time of a credential helper.
@@ -130,21 +138,94 @@ pub(super) fn registry(image: &str) -> &str {
     starling_wire::registry_host(image).unwrap_or(DOCKER_HUB)
 }
 
+/// A repository, as requests to its registry name it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Repository<'a> {
+    pub(super) host: &'a str,
+    pub(super) path: String,
+}
+
+/// The repository of an image.
+pub(super) fn repository(image: &str) -> Repository<'_> {
+    let name = ImageName::of(image).path;
+    if let Some(host) = starling_wire::registry_host(name) {
+        let path = name[host.len() + 1..].to_owned();
+        return Repository { host, path };
+    }
+    let path = name
+        .trim_start_matches("index.docker.io/")
+        .trim_start_matches("docker.io/");
+    let prefix = if path.contains('/') { "" } else { "library/" };
+    Repository {
+        host: DOCKER_HUB_API,
+        path: format!("{prefix}{path}"),
+    }
+}
+
+/// The registry at `host`, with the exceptions from TLS and the certificates that the runtime has for it.
+pub(super) fn direct(
+    client: &RuntimeClient,
+    host: &str,
+    credentials: Option<DockerCredentials>,
+) -> Registry {
+    let name = host.rsplit_once(':').map_or(host, |(name, _port)| name);
+    let is_loopback = name == "localhost"
+        || name
+            .parse()
+            .is_ok_and(|address: IpAddr| address.is_loopback());
+    let credentials = credentials.and_then(|login| match login.identitytoken {
+        Some(token) => Some(Credentials::IdentityToken(token)),
+        None => Some(Credentials::Password {
+            user: login.username?,
+            password: login.password.unwrap_or_default(),
+        }),
+    });
+    Registry {
+        host: host.to_owned(),
+        credentials,
+        allows_http: is_loopback
+            || client
+                .insecure_registries
+                .iter()
+                .any(|insecure| insecure == host),
+        ca_directories: CA_DIRECTORIES
+            .map(|parent| Path::new(parent).join(host))
+            .into(),
+    }
+}
+
+/// Whether the runtime's error shows that the registry has refused the credentials.
+fn lacks_login(error: &str) -> bool {
+    error.contains("no basic auth credentials") || error.contains("unauthorized")
+}
+
+/// Whether the runtime's error shows that the registry works, and refuses or lacks the image.
+pub(super) fn is_denial(error: &str) -> bool {
+    let denials = ["denied", "manifest unknown", "not found"];
+    lacks_login(error) || denials.iter().any(|denial| error.contains(denial))
+}
+
+/// The runtime passes on the registry's error code, or else the HTTP status.
+pub(super) fn is_rate_limit(error: &str) -> bool {
+    error
+        .to_ascii_lowercase()
+        .replace(' ', "")
+        .contains("toomanyrequests")
+}
+
 /// Adds a remedy to a registry's refusal of credentials.
 pub(super) fn explain(error: StartError, image: &str) -> StartError {
     match error {
-        StartError::Refused(text)
-            if ["no basic auth credentials", "unauthorized"]
-                .iter()
-                .any(|it| text.contains(it)) =>
-        {
-            let secret = starling_wire::secrets::registry_secret(image);
-            StartError::Refused(format!(
-                "{text}; store a valid USER:PASSWORD with `starling secret set PROJECT/{secret}`"
-            ))
+        StartError::Refused(text) if lacks_login(&text) => {
+            StartError::Refused(format!("{text}; {}", login_remedy(image)))
         }
         other => other,
     }
+}
+
+pub(super) fn login_remedy(image: &str) -> String {
+    let secret = starling_wire::secrets::registry_secret(image);
+    format!("store a valid USER:PASSWORD with `starling secret set PROJECT/{secret}`")
 }
 
 /// A registry's host name. Older Docker versions stored full URLs.
@@ -224,6 +305,32 @@ mod tests {
         ] {
             assert_eq!(registry(image), name, "{image}");
         }
+    }
+
+    #[test]
+    fn a_repository_has_one_name_at_its_registry() {
+        for (image, host, path) in [
+            ("alpine:3", DOCKER_HUB_API, "library/alpine"),
+            (
+                "docker.io/library/alpine@sha256:1",
+                DOCKER_HUB_API,
+                "library/alpine",
+            ),
+            ("index.docker.io/team/web", DOCKER_HUB_API, "team/web"),
+            ("registry:5000/web:1", "registry:5000", "web"),
+        ] {
+            let path = path.to_owned();
+            assert_eq!(repository(image), Repository { host, path });
+        }
+    }
+
+    #[test]
+    fn both_forms_of_a_rate_limit_are_recognised() {
+        assert!(is_rate_limit(
+            "toomanyrequests: You have reached your pull rate limit"
+        ));
+        assert!(is_rate_limit("unexpected status: 429 Too Many Requests"));
+        assert!(!is_rate_limit("manifest unknown"));
     }
 
     #[tokio::test]

@@ -108,6 +108,8 @@ mod tests {
             limit_memory: true,
             limit_pids: true,
             cgroups: None,
+            use_own_slice: false,
+            relabel: false,
             processors: 2,
         };
         let limited = HostConfig {

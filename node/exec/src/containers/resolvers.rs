@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use bollard::models::NetworkInspect;
 use futures::future::BoxFuture;
+use starling_runner::runner::Key;
 use starling_sorted::SortedSet;
 use starling_wire::runtime::Alias;
 use starling_wire::{Container, Runtime, RuntimeOptions};
 
-use super::client::{RuntimeClient, StartError};
-use super::{Containers, Shared, networks};
+use super::client::{ImageStore, RuntimeClient, StartError};
+use super::{Containers, Shared, networks, resolv_conf};
 
 /// The driver option that allows traffic between the containers of a network.
 const ICC: &str = "com.docker.network.bridge.enable_icc";
@@ -130,6 +131,7 @@ impl Containers {
 pub(super) async fn ensure(
     shared: &Shared,
     client: &RuntimeClient,
+    key: Key,
     container: &Container,
 ) -> Result<Container, StartError> {
     let mut found = Vec::new();
@@ -140,12 +142,28 @@ pub(super) async fn ensure(
     let mut container = container.clone();
     networks::flatten(&mut container.runtime);
     if let Some(resolvers) = shared.resolvers.get().filter(|_| !found.is_empty()) {
-        use_resolvers(&**resolvers, &mut container.runtime, found).await;
+        let needs_runtime = !use_resolvers(&**resolvers, &mut container.runtime, found).await;
         if container.runtime.options.dns != runtime.options.dns {
-            let machine = tokio::fs::read_to_string("/etc/resolv.conf").await;
-            allow_plain_names(&mut container.runtime.options, &machine.unwrap_or_default());
+            let machine = tokio::fs::read_to_string("/etc/resolv.conf")
+                .await
+                .unwrap_or_default();
+            let options = &mut container.runtime.options;
+            allow_plain_names(options, &machine);
+            if client.store == ImageStore::Podman && needs_runtime {
+                // Older versions of Podman's DNS server forward only names with a dot.
+                search_internal_first(options, &machine);
+            } else if client.store == ImageStore::Podman {
+                resolv_conf::write(shared.home.as_ref(), key, options, &machine).map_err(
+                    |error| {
+                        StartError::Refused(format!(
+                            "cannot write the container's resolv.conf: {error}"
+                        ))
+                    },
+                )?;
+            }
         }
     }
+    resolv_conf::mount(shared.home.as_ref(), key, &mut container);
     for (network, aliases) in &runtime.options.extended_aliases {
         let is_served = container
             .runtime
@@ -167,12 +185,12 @@ pub(super) async fn ensure(
 /// Points a container at the node's resolver, and removes the aliases that the resolver answers for.
 ///
 /// The runtime would resolve an alias to the container's own address, ready or not, and that address changes with each
-/// update. The resolver gives a stable one.
+/// update. The resolver gives a stable one. Returns whether it answers for all networks of the container.
 async fn use_resolvers(
     resolvers: &dyn Resolvers,
     runtime: &mut Runtime,
     found: Vec<SharedNetwork>,
-) {
+) -> bool {
     let options = &mut runtime.options;
     let first = if options.dns.is_empty() {
         resolvers.of(found).await
@@ -186,24 +204,29 @@ async fn use_resolvers(
     options
         .dns
         .splice(..0, first.iter().map(ToString::to_string));
+    let mut serves_all = true;
     for (network, aliases) in &mut runtime.networks {
-        // Clients in these networks may have only the runtime's resolver.
-        let needs_aliases = options.external_networks.contains(network)
-            || options.internal_networks.contains(network);
-        if !needs_aliases && resolvers.serves(network).await {
+        let is_external = options.external_networks.contains(network);
+        let is_internal = options.internal_networks.contains(network);
+        let name = if is_internal {
+            networks::internal(network)
+        } else {
+            network.clone()
+        };
+        let is_served = !is_external && resolvers.serves(&name).await;
+        // Clients in an internal network may have only the runtime's resolver.
+        if is_served && !is_internal {
             aliases.clear();
         }
+        serves_all &= is_served;
     }
+    serves_all
 }
 
 /// With the option `ndots`, Docker does not forward a name without a dot to the node's resolver. A container therefore
 /// does not inherit it from the `machine`'s resolv.conf. One that sets it finds services through a search domain.
 fn allow_plain_names(options: &mut RuntimeOptions, machine: &str) {
-    let inherited = |key: &str| {
-        let lines = machine.lines().map(str::split_whitespace);
-        let lines = lines.filter_map(|mut words| (words.next() == Some(key)).then_some(words));
-        Vec::from_iter(lines.flatten().map(str::to_owned))
-    };
+    let inherited = |key: &str| resolv_conf::values(machine, key);
     let is_ndots = |option: &String| option.starts_with("ndots:");
     if options.dns_options.is_empty() && inherited("options").iter().any(is_ndots) {
         // Without any option, the runtime would copy those of the machine. This one is the default.
@@ -217,14 +240,18 @@ fn allow_plain_names(options: &mut RuntimeOptions, machine: &str) {
         .iter()
         .any(|it| it.ends_with("cluster.local"));
     if options.dns_options.iter().any(is_ndots) && !is_pod {
-        if options.dns_search.is_empty() {
-            options.dns_search = inherited("search");
-        }
-        options
-            .dns_search
-            .retain(|it| it != "." && it != "internal");
-        options.dns_search.insert(0, "internal".to_owned());
+        search_internal_first(options, machine);
     }
+}
+
+fn search_internal_first(options: &mut RuntimeOptions, machine: &str) {
+    if options.dns_search.is_empty() {
+        options.dns_search = resolv_conf::values(machine, "search");
+    }
+    options
+        .dns_search
+        .retain(|domain| domain != "." && domain != "internal");
+    options.dns_search.insert(0, "internal".to_owned());
 }
 
 #[cfg(test)]

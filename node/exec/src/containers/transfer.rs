@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::client::{is_missing, request_failed};
 use super::image::full_name;
+use super::provenance::Provenance;
 use super::{Containers, image};
 use crate::RuntimeError;
 
@@ -54,11 +55,11 @@ pub struct ImageFacts {
 }
 
 impl ImageFacts {
-    pub(super) fn new(name: String, image: ImageInspect) -> Option<Self> {
+    pub(super) fn new(name: String, image: ImageInspect, provenance: &Provenance) -> Option<Self> {
         Some(Self {
             name,
             made_of: made_of(&image),
-            local: registry_digest(&image).is_none() || has_one_platform(&image),
+            local: *provenance == Provenance::Local || has_one_platform(&image),
             id: image.id?,
             arch: image.architecture.unwrap_or_default(),
             bytes: image
@@ -67,16 +68,6 @@ impl ImageFacts {
                 .unwrap_or(0),
         })
     }
-}
-
-/// The digest under which a registry has an image. Podman and the containerd image store also list digests for images that
-/// were built locally. Podman names those `localhost/`, and Docker from version 29 reports their origin.
-pub(super) fn registry_digest(image: &ImageInspect) -> Option<&String> {
-    let is_built = image.identity.as_ref().is_some_and(|origin| {
-        origin.pull.iter().flatten().count() == 0 && origin.build.iter().flatten().count() > 0
-    });
-    let mut digests = image.repo_digests.iter().flatten();
-    digests.find(|digest| !is_built && !digest.starts_with("localhost/"))
 }
 
 /// Whether the containerd image store has a single manifest under the image's name, instead of an index.
@@ -129,7 +120,10 @@ impl Containers {
             .inspect_image(&name, None::<InspectImageOptions>)
             .await
         {
-            Ok(image) => Ok(ImageFacts::new(name, image)),
+            Ok(image) => {
+                let provenance = self.shared.digests.provenance(client.store, &name, &image);
+                Ok(ImageFacts::new(name, image, &provenance))
+            }
             Err(error) if is_missing(&error) => Ok(None),
             Err(error) => Err(request_failed(error)),
         }
@@ -204,26 +198,21 @@ mod tests {
 
     #[test]
     fn a_digest_alone_does_not_show_that_a_registry_has_other_architectures() {
-        let is_local = |digest: &str, more: &str| {
-            let json =
-                format!(r#"{{"Id": "sha256:1", "RepoDigests": ["{digest}@sha256:1"]{more}}}"#);
+        let is_local = |kind: &str, provenance: &Provenance| {
+            let json = format!(
+                r#"{{"Id": "sha256:1", "Descriptor": {{"mediaType": "application/{kind}+json"}}}}"#
+            );
             let image = serde_json::from_str(&json).expect("it is valid");
-            ImageFacts::new("a:1".into(), image).is_some_and(|facts| facts.local)
+            ImageFacts::new("a:1".into(), image, provenance).is_some_and(|facts| facts.local)
         };
-        let stored =
-            |kind: &str| format!(r#", "Descriptor": {{"mediaType": "application/{kind}+json"}}"#);
-        assert!(!is_local("nginx", "") && !is_local("localhost:5000/web", ""));
-        assert!(!is_local("nginx", &stored("vnd.oci.image.index.v1")));
+        let pulled = Provenance::Registry("a@sha256:1".into());
+        assert!(!is_local("vnd.oci.image.index.v1", &pulled));
         assert!(!is_local(
-            "nginx",
-            &stored("vnd.docker.distribution.manifest.list.v2")
+            "vnd.docker.distribution.manifest.list.v2",
+            &pulled
         ));
-        assert!(is_local("web", &stored("vnd.oci.image.manifest.v1")));
-        assert!(is_local("localhost/web", ""));
-        assert!(is_local(
-            "web",
-            r#", "Identity": {"Build": [{"Ref": "x"}]}"#
-        ));
+        assert!(is_local("vnd.oci.image.manifest.v1", &pulled));
+        assert!(is_local("vnd.oci.image.index.v1", &Provenance::Local));
     }
 
     #[test]
@@ -241,7 +230,8 @@ mod tests {
             }),
             ..ImageInspect::default()
         };
-        let facts = |image| ImageFacts::new("a:1".into(), image).expect("it has an id");
+        let facts =
+            |image| ImageFacts::new("a:1".into(), image, &Provenance::Local).expect("it has an id");
         let one = facts(image("sha256:config", None, "sha256:1"));
         let same = facts(image("sha256:manifest", Some(Vec::new()), "sha256:1"));
         assert_eq!(one.made_of, same.made_of);

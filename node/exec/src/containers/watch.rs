@@ -1,6 +1,7 @@
 //! Monitors the container runtime and removes this node's orphaned containers.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +9,8 @@ use starling_runner::launch::ExecEvent;
 use starling_sorted::SortedSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::client::RuntimeClient;
-use super::{Shared, adopt, networks, remove};
+use super::client::{ConnectError, RuntimeClient};
+use super::{Shared, adopt, networks, remove, resolv_conf};
 
 /// Interval between pings of a connected runtime.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -17,6 +18,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay before a failed ping is retried.
 const PING_RETRY_DELAY: Duration = Duration::from_millis(300);
+/// Time after which a handshake that is still in progress is reported.
+const SLOW_HANDSHAKE: Duration = Duration::from_secs(10);
 /// Interval between orphan sweeps.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum total wait for a runtime at daemon startup.
@@ -46,22 +49,39 @@ pub(super) async fn first(shared: &Shared) -> Option<Arc<RuntimeClient>> {
     timeout(STARTUP_TIMEOUT, connecting).await.ok().flatten()
 }
 
-/// Connects to the first runtime that responds.
+/// Connects to the first runtime that responds. Otherwise it notes the problem of the first one whose socket exists.
 async fn find(shared: &Shared) -> Option<Arc<RuntimeClient>> {
+    let mut has_failed = false;
     for path in shared.sockets.paths().iter().filter(|path| path.exists()) {
-        match RuntimeClient::connect(path).await {
+        let note = |error: &ConnectError| {
+            if !has_failed {
+                shared.note_problem(Some(format!("{}: {error}", path.display())));
+            }
+        };
+        let mut connecting = pin!(RuntimeClient::connect(path));
+        let connected = match timeout(SLOW_HANDSHAKE, &mut connecting).await {
+            Ok(connected) => connected,
+            Err(_) => {
+                note(&ConnectError::Slow(SLOW_HANDSHAKE));
+                connecting.await
+            }
+        };
+        match connected {
             Ok(client) => {
                 let facts = &client.facts;
                 tracing::info!(
                     engine = %facts.engine, version = %facts.version, arch = %facts.arch,
                     socket = %client.path.display(), "connected to the container runtime"
                 );
+                shared.note_problem(None);
                 return Some(Arc::new(client));
             }
-            Err(problem) => {
-                tracing::debug!(socket = %path.display(), %problem, "cannot connect to a container runtime");
-            }
+            Err(error) => note(&error),
         }
+        has_failed = true;
+    }
+    if !has_failed {
+        shared.note_problem(None);
     }
     None
 }
@@ -170,14 +190,14 @@ async fn sweep(shared: &Shared) {
     }
     adopt::remove_predecessors(shared, &client).await;
     networks::sweep(shared, &client).await;
-    shared.image_cache.trim(&client).await;
+    shared.trim_images(&client).await;
     // The lock keeps a new container from writing a note that this list lacks.
     let placements = shared.tracked.lock();
     let tracked: BTreeSet<String> = placements
         .keys()
         .map(|(task, epoch)| format!("{task}-{epoch}"))
         .collect();
-    shared
-        .notes
-        .clear(|name| known.contains(name) || tracked.contains(name));
+    let keeps = |name: &str| known.contains(name) || tracked.contains(name);
+    shared.notes.clear(keeps);
+    resolv_conf::clear(shared.home.as_ref(), keeps);
 }

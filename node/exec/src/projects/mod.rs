@@ -2,7 +2,7 @@
 //! from before its start until its exit is acknowledged, so that a later daemon derives the same rules.
 
 mod ownership;
-mod programs;
+pub(crate) mod programs;
 mod rules;
 mod slice;
 mod support;
@@ -266,6 +266,7 @@ impl IsolatedTasks {
         &self,
         launch: &Launch,
         bridges: BTreeSet<String>,
+        parent: Option<&str>,
         has_systemd: bool,
     ) -> Result<Slice, IsolationError> {
         let project = launch
@@ -273,12 +274,7 @@ impl IsolatedTasks {
             .project
             .as_deref()
             .ok_or(IsolationError::Unprepared)?;
-        let slice = Slice::new(
-            &self.tag,
-            project.user,
-            launch.isolation.is_best_effort,
-            has_systemd,
-        );
+        let slice = Slice::new(&self.tag, project.user, parent, has_systemd);
         self.save((launch.task, launch.epoch), |task| {
             let mut task = task?.clone();
             task.bridges.extend(bridges);

@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 const SYSTEM_PATH: [&str; 2] = ["/usr/sbin", "/sbin"];
 
 /// Runs a program with this input, and returns its output. It starts at the first poll, in that thread's namespaces.
-pub(super) async fn run(
+pub(crate) async fn run(
     program: &'static str,
     args: &[&str],
     input: &str,
@@ -30,6 +30,7 @@ pub(super) async fn run(
     let finished = async {
         let mut child = Command::new(file)
             .args(args)
+            .env_remove(starling_runner::NOTIFY_SOCKET)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

@@ -16,14 +16,15 @@ pub(crate) struct Slice {
 }
 
 impl Slice {
-    pub(super) fn new(tag: &str, user: u32, is_idle: bool, has_systemd: bool) -> Self {
-        let parent = match is_idle {
-            true => IDLE_SLICE.replace(".slice", "-"),
-            false => "starling_".to_owned(),
+    /// `parent` is `None` for a slice at the top. Without systemd, the only other parent is [`IDLE_SLICE`].
+    pub(super) fn new(tag: &str, user: u32, parent: Option<&str>, has_systemd: bool) -> Self {
+        let prefix = match parent {
+            Some(parent) => parent.replace(".slice", "-"),
+            None => "starling_".to_owned(),
         };
         Self {
-            unit: format!("{parent}{tag}_{user}.slice"),
-            is_idle,
+            unit: format!("{prefix}{tag}_{user}.slice"),
+            is_idle: parent == Some(IDLE_SLICE),
             has_systemd,
         }
     }
@@ -79,15 +80,14 @@ mod tests {
     #[test]
     fn both_drivers_get_the_same_group() {
         let parents =
-            |is_idle| [true, false].map(|systemd| Slice::new("n", 7, is_idle, systemd).parent());
-        assert_eq!(
-            parents(false),
-            ["starling_n_7.slice", "/starling_n_7.slice"]
-        );
+            |parent| [true, false].map(|systemd| Slice::new("n", 7, parent, systemd).parent());
+        assert_eq!(parents(None), ["starling_n_7.slice", "/starling_n_7.slice"]);
         let idle = [
             "starling_idle-n_7.slice",
             "/starling_idle.slice/starling_idle-n_7.slice",
         ];
-        assert_eq!(parents(true), idle);
+        assert_eq!(parents(Some(IDLE_SLICE)), idle);
+        let own = Slice::new("n", 7, Some("starling-containers.slice"), true);
+        assert_eq!(own.parent(), "starling-containers-n_7.slice");
     }
 }

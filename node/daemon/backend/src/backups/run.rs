@@ -292,17 +292,34 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Whether nodes have an image, but no evidence that a registry has it too. Jobs of 0.4.0 record any digest that the
+    /// runtime listed, also for an image that was loaded.
+    async fn is_unconfirmed(&self, id: &str) -> bool {
+        let (offers, _) = self.cluster.contents.find_images(id).await;
+        let mut images = offers
+            .iter()
+            .filter_map(|(_, offer)| offer.details.as_ref());
+        !offers.is_empty() && images.all(|image| image.repo_digest.is_empty())
+    }
+
     async fn save_images(&mut self) -> Result<(), BackupError> {
         let containers = self.manifest.specs().flat_map(|it| it.containers());
-        let local = containers.flat_map(|container| {
-            container
-                .resolved
-                .ids
-                .iter()
-                .filter(|it| it.repo_digest.is_empty())
-                .map(move |it| (it.id.clone(), container.image.clone()))
+        let recorded = containers.flat_map(|container| {
+            let ids = container.resolved.ids.iter();
+            ids.map(|image| {
+                (
+                    (image.id.clone(), image.repo_digest.is_empty()),
+                    container.image.clone(),
+                )
+            })
         });
-        for (id, name) in SortedMap::from_iter(local) {
+        let mut local = SortedMap::new();
+        for ((id, lacks_digest), name) in SortedMap::from_iter(recorded) {
+            if lacks_digest || self.is_unconfirmed(&id).await {
+                local.insert(id, name);
+            }
+        }
+        for (id, name) in local {
             self.progress.step(format!("image {name}"), 0);
             let saved = match self.previous.images.get(&id) {
                 Some(image) => Ok(image.archive.clone()),

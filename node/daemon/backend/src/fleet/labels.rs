@@ -24,9 +24,10 @@ const RESERVE: usize = 2_048;
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The conditions that the daemon reports at times, and the labels by which the machine's own configuration permits something.
-const RESERVED: [&str; 8] = [
+const RESERVED: [&str; 9] = [
     CHAOS_LABEL,
     NodeView::BLOCKED_PORT,
+    NodeView::RUNTIME_PROBLEM,
     NodeView::UNISOLATED_TASKS,
     labels::CLOCK_SYNC,
     labels::CPU_THROTTLED,

@@ -9,7 +9,7 @@ use starling_api::fleet::{Freshness, ImageCheck};
 use starling_api::{ApiError, ItemStream, JobState, codes};
 use starling_engine::Engine;
 use starling_engine::declared::{Change, name_of};
-use starling_exec::{Latest, Lookup};
+use starling_exec::{Latest, Lookup, LookupError};
 use starling_http::Backend as _;
 use starling_http::backend::fleet::ProjectFilter;
 use starling_peer::ImageLookup;
@@ -154,7 +154,13 @@ impl NodeService {
             .containers()
             .latest_image(&image, lookup, login)
             .await;
-        found.map_err(|error| ApiError::new(codes::FAILED, error.to_string()))
+        found.map_err(|error| {
+            let code = match error {
+                LookupError::NotInRegistry(_) => codes::GONE,
+                _ => codes::FAILED,
+            };
+            ApiError::new(code, error.to_string())
+        })
     }
 }
 
@@ -256,7 +262,7 @@ impl Cluster {
                     .ok()
                     .and_then(|it| it.image),
             };
-            if self.is_local_image(image, own.as_ref()).await {
+            if self.is_local_image(lookup(true), own.as_ref()).await {
                 states.push(Freshness::Local);
                 continue;
             }
@@ -318,18 +324,40 @@ impl Cluster {
         (check, images)
     }
 
-    /// Whether an image was built or loaded on a node. Its name is then not sent to Docker Hub.
-    async fn is_local_image(&self, name: &str, own: Option<&ImageId>) -> bool {
-        if registry_host(name).is_some() || own.is_some_and(|it| !it.repo_digest.is_empty()) {
+    /// Whether an image was built or loaded on a node. Its tag is then not looked up at Docker Hub, where it may belong to
+    /// an unrelated image.
+    async fn is_local_image(&self, lookup: ImageLookup, own: Option<&ImageId>) -> bool {
+        if registry_host(&lookup.image).is_some()
+            || own.is_some_and(|own| !own.repo_digest.is_empty())
+        {
             return false;
         }
         // A copy from another node has no digest.
-        let (offers, _) = self.contents.find_images(name).await;
-        (own.is_some() || !offers.is_empty())
-            && offers
+        let (offers, _) = self.contents.find_images(&lookup.image).await;
+        let details = || {
+            offers
                 .iter()
-                .filter_map(|it| it.1.details.as_ref())
-                .all(|it| it.repo_digest.is_empty())
+                .filter_map(|(node, offer)| Some((node, offer.details.as_ref()?)))
+        };
+        if (own.is_none() && offers.is_empty())
+            || details().any(|(_, image)| !image.repo_digest.is_empty())
+        {
+            return false;
+        }
+        // Some runtimes list a digest for every image. Only the registry knows whether it has that one.
+        for (node, image) in details().filter(|(_, image)| !image.unconfirmed_digest.is_empty()) {
+            let Ok(node) = node.parse() else { continue };
+            let by_digest = ImageLookup {
+                image: image.unconfirmed_digest.clone(),
+                pulls: false,
+                ..lookup.clone()
+            };
+            let confirmed = self.look_up(node, by_digest).await;
+            if !confirmed.is_err_and(|error| error.code == codes::GONE) {
+                return false;
+            }
+        }
+        true
     }
 
     async fn compare_all(

@@ -71,6 +71,81 @@ async fn a_node_runs_the_recorded_image_whatever_its_tag_names() {
     world.end().await;
 }
 
+/// The tags that nodes have given to images.
+fn own_tags(runtime: &PrivateRuntime) -> Vec<String> {
+    let format = [
+        "images",
+        "--format",
+        "{{.Repository}}:{{.Tag}}",
+        "localhost/starling-*",
+    ];
+    runtime
+        .docker(&format)
+        .unwrap()
+        .lines()
+        .map(str::to_owned)
+        .collect()
+}
+
+#[tokio::test]
+async fn a_rollback_finds_its_image_after_all_untagged_ones_were_deleted() {
+    let Some(runtime) = PrivateRuntime::with(&[]).await else {
+        return;
+    };
+    let world = World::with(1, &["--docker-host", &runtime.socket()]).await;
+    let file = service(&world, "echo $VERSION", "");
+    for version in ["1", "2"] {
+        build(&runtime, &format!("ENV VERSION={version}"));
+        world.cli(0, &["apply", "-f", &file]).await.ok();
+        prints(&world, &[version]).await;
+    }
+    until_true("the first container is removed", SOON, || {
+        runtime.docker(&["ps", "-aq"]).unwrap().lines().count() == 1
+    })
+    .await;
+    // The containerd store does this in each build.
+    runtime.docker(&["image", "prune", "--force"]).unwrap();
+    world.cli(0, &["rollback", "web"]).await.ok();
+    prints(&world, &["1"]).await;
+    world.end().await;
+}
+
+#[tokio::test]
+async fn an_own_tag_does_not_make_a_stale_image_the_newest() {
+    let (Some(first), Some(second)) = (
+        PrivateRuntime::with(&[]).await,
+        PrivateRuntime::with(&[]).await,
+    ) else {
+        return;
+    };
+    let mut world = World::with(1, &["--docker-host", &first.socket()]).await;
+    world.fleet.set_flags(&["--docker-host", &second.socket()]);
+    world.fleet.add().await.unwrap();
+    world.formed(2).await;
+    let file = service(&world, "echo $VERSION", "constraints = ['name=node-1']");
+    for (runtime, version) in [(&first, "1"), (&second, "2")] {
+        build(runtime, &format!("ENV VERSION={version}"));
+        world.cli(0, &["apply", "-f", &file]).await.ok();
+        prints(&world, &[version]).await;
+    }
+    // The first image then gets its tag after the second was built, as after an upgrade.
+    let has_own_tag = || {
+        let tags = first
+            .docker(&["inspect", "--format", "{{.RepoTags}}", TAG])
+            .unwrap();
+        own_tags(&first).into_iter().find(|tag| tags.contains(tag))
+    };
+    first.docker(&["rmi", &has_own_tag().unwrap()]).unwrap();
+    world.member(0).signal(rustix::process::Signal::USR2);
+    until_true("the image is tagged again", SOON, || {
+        has_own_tag().is_some()
+    })
+    .await;
+    world.formed(2).await;
+    world.cli(0, &["plan", "-f", &file]).await.ok();
+    world.end().await;
+}
+
 #[tokio::test]
 async fn a_service_fails_over_when_the_node_that_built_its_image_is_lost() {
     let (Some(spare), Some(builder)) = (

@@ -34,6 +34,7 @@ impl LargeImage {
 
 impl Drop for LargeImage {
     fn drop(&mut self) {
+        super::runtime::remove_own_tags(&self.0);
         let _ = docker(&["rmi", "-f", &self.0]);
     }
 }

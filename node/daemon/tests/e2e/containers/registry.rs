@@ -272,7 +272,7 @@ async fn a_pull_restarts_an_outdated_service_that_records_no_image() {
         return;
     };
     let world = World::of(1).await;
-    let Some(registry) = Registry::start(&world).await else {
+    let Some(mut registry) = Registry::start(&world).await else {
         return;
     };
     let file = registry.file(&["web"], "");
@@ -291,7 +291,26 @@ async fn a_pull_restarts_an_outdated_service_that_records_no_image() {
     assert_eq!(outdated(&world).await, [""; 0]);
     let again = world.cli(0, &["apply", "--pull", "-f", &file]).await;
     assert!(!again.err.contains("restarting"), "{again:?}");
-    registry.end(runtime, world).await;
+
+    // The service returns from a crash while its registry is down.
+    registry.server.kill().await.unwrap();
+    let containers = || {
+        docker(&[
+            "ps",
+            "-q",
+            "--filter",
+            &format!("ancestor={}/web:1", registry.host),
+        ])
+        .unwrap()
+    };
+    let crashed = containers();
+    docker(&["kill", crashed.trim()]).unwrap();
+    until_true("another container runs", SOON, || {
+        !["", &*crashed].contains(&&*containers())
+    })
+    .await;
+    runs(&world, "web", "v2").await;
+    runtime.end(world).await;
 }
 
 #[tokio::test]

@@ -85,6 +85,7 @@ impl Runtime {
         for node in &self.nodes {
             none_left(node).await;
         }
+        remove_own_tags(&self.image);
         docker(&["rmi", &self.image]).unwrap();
     }
 }
@@ -109,7 +110,26 @@ impl Drop for Runtime {
         for id in left.lines() {
             let _ = docker(&["rm", "-f", "-v", id]);
         }
+        remove_own_tags(&self.image);
         let _ = docker(&["rmi", "-f", &self.image]);
+    }
+}
+
+/// Removes the tags that nodes have given an image.
+pub(super) fn remove_own_tags(image: &str) {
+    let tags = docker(&[
+        "image",
+        "inspect",
+        "--format",
+        "{{join .RepoTags \" \"}}",
+        image,
+    ])
+    .unwrap_or_default();
+    for tag in tags
+        .split_whitespace()
+        .filter(|tag| tag.starts_with("localhost/starling-"))
+    {
+        let _ = docker(&["rmi", tag]);
     }
 }
 

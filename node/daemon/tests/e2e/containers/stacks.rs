@@ -154,6 +154,8 @@ impl Stack {
 impl Drop for Stack {
     fn drop(&mut self) {
         for image in &self.images {
+            super::runtime::remove_own_tags(image);
+            super::runtime::remove_own_tags(&image.replace(":1", ":2"));
             let _ = docker(&["rmi", "-f", image, &image.replace(":1", ":2")]);
         }
     }

@@ -71,6 +71,7 @@ pub(super) fn add(launch: &mut Launch, files: &[JobFile], staged: &Path) -> Resu
                 container.volumes.push(mount(&source, &file.dest, true)?);
             }
         }
+        container.relabel_below(staged);
     }
     Ok(())
 }

@@ -11,13 +11,16 @@ use starling_wire::{Container, Outcome, Step, TaskId};
 use tokio::time::{Instant, sleep};
 
 use super::{RETRY_DELAY, Role, START_TIMEOUT, Worker, stop_requested};
-use crate::containers::client::{RuntimeClient, StartError, is_missing, is_name_conflict};
+use crate::containers::client::{
+    CgroupDriver, RuntimeClient, StartError, is_missing, is_name_conflict,
+};
 use crate::containers::image::Image;
 use crate::containers::notes::Note;
 use crate::containers::output::Output;
 use crate::containers::{
     Containers, MAX_CONCURRENT_STARTS, Shared, Sockets, anonymous, create, exits, identity, image,
-    isolated, labels, mounts, networks, remove, resolvers, sandbox, secrets, storage, subpaths,
+    isolated, labels, mounts, networks, remove, resolvers, sandbox, secrets, slices, storage,
+    subpaths,
 };
 
 /// How long a start waits for a runtime that has not responded since the daemon started. It may be starting too.
@@ -128,11 +131,14 @@ impl Worker {
         anonymous::mount(&shared, self.key, container, &image.volumes)?;
         super::super::foreign::check_start(client, container).await?;
         let _pins = subpaths::resolve(client, shared.home.as_ref(), &self.name, container).await?;
-        let container = &mut resolvers::ensure(&shared, client, container).await?;
+        let container = &mut resolvers::ensure(&shared, client, self.key, container).await?;
         let options = secrets::with_shares(launch, container).map_err(StartError::Refused)?;
         let launch = &mut secrets::resolve(launch, container).map_err(StartError::Refused)?;
         let address = self.own_address(container).await?;
         identity::fill_in(launch, container, address);
+        if launch.isolation.is_best_effort && client.can.cgroups == Some(CgroupDriver::Systemd) {
+            shared.idle_slices.get_or_init(slices::make_idle).await;
+        }
         let (mut body, unsupported) = create::body(launch, container, shared.origin(), client.can);
         if let Some(parent) = isolated::confine(&shared, client, launch, container).await? {
             body.host_config.get_or_insert_default().cgroup_parent = Some(parent);
