@@ -8,14 +8,22 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
+use tokio::time::Instant;
 
 use crate::ApiError;
 
 /// File name of the daemon's Unix socket in its data directory.
 pub const SOCKET_FILE: &str = "api.sock";
 
+/// The data directory of the system's daemon.
+pub const SYSTEM_DATA_DIR: &str = "/var/lib/starling";
+
 /// Maximum time to establish a connection.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum wait for a daemon that is reloading, and the interval between attempts.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
+const RELOAD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Maximum length of a Unix socket path in bytes, excluding the terminating zero.
 const SUN_PATH: usize = 107;
@@ -122,10 +130,22 @@ pub(crate) enum Connection {
 impl Connection {
     /// Connects, and returns the value for the `Host` header.
     pub(crate) async fn open(target: &Target) -> Result<(Self, String), ClientError> {
-        let opened = tokio::time::timeout(CONNECT_TIMEOUT, Self::try_open(target)).await;
-        opened
-            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-            .map_err(|source| no_daemon(target, source))
+        let deadline = Instant::now() + RELOAD_TIMEOUT;
+        loop {
+            // Checked first, because a reload can end just after the attempt has failed.
+            let was_reloading = is_reloading(target);
+            let opened = tokio::time::timeout(CONNECT_TIMEOUT, Self::try_open(target)).await;
+            match opened.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+                Err(error)
+                    if is_absent(&error)
+                        && (was_reloading || is_reloading(target))
+                        && Instant::now() < deadline =>
+                {
+                    tokio::time::sleep(RELOAD_POLL_INTERVAL).await;
+                }
+                opened => return opened.map_err(|source| no_daemon(target, source)),
+            }
+        }
     }
 
     async fn try_open(target: &Target) -> io::Result<(Self, String)> {
@@ -146,6 +166,26 @@ impl Connection {
     }
 }
 
+/// Whether the systemd service is installed.
+fn has_service() -> bool {
+    let units = [
+        "/usr/lib/systemd/system/starling.service",
+        "/etc/systemd/system/starling.service",
+    ];
+    units.iter().any(|unit| Path::new(unit).exists())
+}
+
+fn is_absent(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
+    )
+}
+
+fn is_reloading(target: &Target) -> bool {
+    matches!(target, Target::Unix(socket) if crate::reload::is_under_way(socket))
+}
+
 fn no_daemon(target: &Target, source: io::Error) -> ClientError {
     let remedy = match (source.kind(), target) {
         (io::ErrorKind::PermissionDenied, _) => {
@@ -153,7 +193,11 @@ fn no_daemon(target: &Target, source: io::Error) -> ClientError {
              usermod -aG starling $USER` and log in again"
                 .to_owned()
         }
-        (io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused, Target::Unix(_)) => {
+        (_, Target::Unix(socket)) if is_absent(&source) && socket.starts_with(SYSTEM_DATA_DIR) && has_service() => {
+            "start the service with `sudo systemctl start starling`; `journalctl -u starling` shows why it has stopped"
+                .to_owned()
+        }
+        (_, Target::Unix(_)) if is_absent(&source) => {
             "start one with `starling up`, or specify its data directory with --data-dir".to_owned()
         }
         (io::ErrorKind::ConnectionRefused, Target::Tcp { addr, .. }) => {

@@ -35,6 +35,7 @@ mod partition;
 mod performance;
 mod policy;
 pub mod quantity;
+mod reload;
 mod request;
 mod resident;
 mod run;
@@ -66,7 +67,7 @@ pub use class::{
 };
 pub use class_table::{ClassTable, ClassesImported, TableCell, TableClass};
 pub use client::{Client, EventQuery, JobLogQuery, LogQuery};
-pub use connect::{ClientError, SOCKET_FILE, Target, socket_path};
+pub use connect::{ClientError, SOCKET_FILE, SYSTEM_DATA_DIR, Target, socket_path};
 pub use content::{ContentRef, ContentState, ResultsView, TaskResults};
 pub use credential::{Credential, CredentialError, MAX_API_NODES};
 pub use declared::*;
@@ -96,6 +97,7 @@ pub use policy::{
     JobPriority, OverlapPolicy, PartitionPolicy, PullPolicy, ReconcilePolicy, RestartPolicy,
 };
 pub use quantity::Quantity;
+pub use reload::RELOAD_FILE;
 pub use request::On;
 pub use request::{
     BasicAuthRequest, FileEntry, FileRequest, ForwardAuthRequest, HealthRequest, InlineFile,

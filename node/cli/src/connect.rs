@@ -4,14 +4,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use starling_api::{Client, Credential, CredentialError, SOCKET_FILE, TOKEN_FILE};
+use starling_api::{Client, Credential, CredentialError, SOCKET_FILE, SYSTEM_DATA_DIR, TOKEN_FILE};
 
 use crate::contexts::{self, Contexts};
 use crate::error::CliError;
 use crate::output;
-
-/// Data directory of the system daemon, as set up by the packages.
-const SYSTEM_DATA_DIR: &str = "/var/lib/starling";
 
 /// Flags that select the daemon.
 #[derive(Args, Clone, Debug, Default)]

@@ -9,6 +9,7 @@ mod cli;
 pub mod client;
 mod demo;
 mod internal_commands;
+mod readiness;
 mod runner_program;
 mod service;
 mod task_commands;

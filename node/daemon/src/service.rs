@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use clap::{Args, Subcommand};
+use rustix::process::Pid;
 use starling_api::text::report;
 use starling_cli::{CliError, output};
 use starling_driver::task_rules::TASK_USER;
@@ -19,6 +20,14 @@ const UNIT: &str = include_str!("../package/starling.service");
 const PACKAGED: &str = "/usr/bin/starling";
 /// The unit's path in an installation without a package.
 const UNIT_FILE: &str = "/etc/systemd/system/starling.service";
+/// The settings of the slices that hold tasks, and their paths in an installation without a package.
+const SLICES: &str = include_str!("../package/slices.conf");
+const SLICE_FILES: [&str; 4] = [
+    "/etc/systemd/system/starling.slice.d/starling.conf",
+    "/etc/systemd/system/starling-.slice.d/starling.conf",
+    "/etc/systemd/system/starling_idle.slice.d/starling.conf",
+    "/etc/systemd/system/starling_idle-.slice.d/starling.conf",
+];
 /// Members of this group may use the daemon.
 pub(crate) const GROUP: &str = "starling";
 
@@ -46,6 +55,9 @@ enum ServiceCommand {
     /// Run the privileged steps before the daemon starts as another user
     #[command(hide = true)]
     Prepare,
+    /// Reload the daemon with this process ID, and wait until it responds
+    #[command(hide = true)]
+    Reload { pid: u32 },
 }
 
 pub(crate) fn service(args: &ServiceArgs) -> Result<ExitCode, CliError> {
@@ -55,6 +67,7 @@ pub(crate) fn service(args: &ServiceArgs) -> Result<ExitCode, CliError> {
         ServiceCommand::Unit => output::line(&unit()?)?,
         ServiceCommand::Accounts => accounts()?,
         ServiceCommand::Prepare => prepare()?,
+        ServiceCommand::Reload { pid } => reload(pid)?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -93,6 +106,9 @@ fn install() -> Result<(), CliError> {
         write(config, &cli::config_example())?;
     }
     write(Path::new(UNIT_FILE), &unit()?)?;
+    for file in SLICE_FILES {
+        write(Path::new(file), SLICES)?;
+    }
     systemctl(&["daemon-reload"])?;
     systemctl(&["enable", "--quiet", "starling.service"])?;
     systemctl(&["restart", "starling.service"])?;
@@ -114,6 +130,13 @@ fn uninstall() -> Result<(), CliError> {
     }
     systemctl(&["disable", "--quiet", "--now", "starling.service"])?;
     fs::remove_file(UNIT_FILE)?;
+    for file in SLICE_FILES
+        .map(Path::new)
+        .into_iter()
+        .filter(|file| file.exists())
+    {
+        fs::remove_file(file)?;
+    }
     systemctl(&["daemon-reload"])?;
     output::line("removed the service; its data remains in /var/lib/starling")?;
     Ok(())
@@ -164,10 +187,22 @@ fn accounts() -> Result<(), CliError> {
     Ok(())
 }
 
+/// The data directory that the unit names.
+fn data_dir() -> Result<PathBuf, CliError> {
+    let dir = std::env::var_os("STARLING_DATA_DIR").map(PathBuf::from);
+    dir.ok_or_else(|| CliError::Usage("STARLING_DATA_DIR is not set".to_owned()))
+}
+
+fn reload(pid: u32) -> Result<(), CliError> {
+    let daemon = i32::try_from(pid).ok().and_then(Pid::from_raw);
+    let daemon = daemon.ok_or_else(|| CliError::Usage(format!("{pid} is not a process ID")))?;
+    crate::readiness::reload(&data_dir()?, daemon)
+        .map_err(|error| CliError::Other(error.to_string()))
+}
+
 /// Starts the runner for a daemon that does not run as root.
 fn prepare() -> Result<(), CliError> {
-    let dir = std::env::var_os("STARLING_DATA_DIR").map(PathBuf::from);
-    let dir = dir.ok_or_else(|| CliError::Usage("STARLING_DATA_DIR is not set".to_owned()))?;
+    let dir = data_dir()?;
     // On a first start the directory exists only if systemd has created it.
     if fs::metadata(&dir).is_ok_and(|meta| meta.uid() != 0) {
         let exe = crate::runner_program::beside(std::env::current_exe()?);

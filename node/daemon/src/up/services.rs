@@ -271,9 +271,12 @@ pub(super) async fn run(
     );
     let joined = || data.forget_join_token();
     let outcome = tokio::select! {
-        outcome = until_left(driver, handle.clone(), faults, directory) => outcome,
+        outcome = until_left(driver, handle.clone(), faults, directory, data.path()) => outcome,
         refusal = refused(joining, admission.entry == Entry::Joins, joined) => Err(refusal),
     };
+    if handle.restarts() {
+        crate::readiness::begin_reload(data.path());
+    }
     if outcome.is_err() {
         // The driver did not shut down, so stop the runner that this start may have launched.
         executor.shutdown(Duration::from_secs(1)).await;

@@ -1,5 +1,6 @@
 //! The conditions that stop a daemon: signals, and a refused first join.
 
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -12,6 +13,8 @@ use starling_services::Directory;
 use starling_sorted::SortedMap;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
+
+use crate::readiness;
 
 /// Time after a refused first join in which another member may still admit the node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,6 +29,7 @@ pub(super) async fn until_left(
     handle: Handle,
     faults: Faults,
     directory: Directory,
+    data_dir: &Path,
 ) -> Result<ExitCode, CliError> {
     let cannot = |error| CliError::Other(format!("cannot wait for signals: {error}"));
     let mut terminate = signal(SignalKind::terminate()).map_err(cannot)?;
@@ -33,6 +37,10 @@ pub(super) async fn until_left(
     let mut hang_up = signal(SignalKind::hangup()).map_err(cannot)?;
     let mut reload = signal(SignalKind::user_defined2()).map_err(cannot)?;
     let exe = starling_driver::reload::installed_program()?;
+    // Only now, because a signal without its handler would end the process.
+    let reload_error = handle.notes().reload_error.clone();
+    readiness::end_reload(data_dir, reload_error.as_deref());
+    readiness::report_ready();
     let (mut asked, mut keeps_tasks) = (false, false);
     loop {
         tokio::select! {
@@ -51,6 +59,7 @@ pub(super) async fn until_left(
                 if let Err(error) = starling_driver::reload::check(exe).await {
                     tracing::error!(%error, "reload refused; the previous program and configuration keep running");
                     handle.notes().reload_error = Some(error.to_string());
+                    readiness::end_reload(data_dir, Some(&error.to_string()));
                     continue;
                 }
                 tracing::info!("reloading; tasks keep running");

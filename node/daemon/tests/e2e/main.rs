@@ -62,6 +62,7 @@ mod problems;
 mod profile;
 mod progress;
 mod published_hosts;
+mod readiness;
 mod recorded;
 mod released;
 mod released_programs;
