@@ -102,7 +102,12 @@ fn line_of(service: &Service<'_>, field: &str) -> usize {
         "device_requests" => &["gpus", "deploy"],
         other => &[other][..],
     };
-    let found = names.iter().find_map(|name| service.node.get(name));
+    let job_key = field.split(['.', '[']).next().unwrap_or_default();
+    let direct = service
+        .node
+        .get("x-starling")
+        .and_then(|section| section.get(job_key));
+    let found = direct.or_else(|| names.iter().find_map(|name| service.node.get(name)));
     found.map_or(service.key.line, |node| node.line)
 }
 

@@ -19,13 +19,11 @@ const OWNER: &str =
     "the file is owned by the service's `user` if that is numeric, otherwise by root";
 const LABELS: &str = "only containers have labels";
 const ORDER: &str = "the container runtime chooses the order of networks and the default route";
-pub(super) const RELABEL: &str =
-    "on nodes with SELinux, label the directory with `chcon -Rt container_file_t`";
 pub(super) const PROPAGATION: &str = "later mounts on the node are not visible in the container";
 
 /// Keys that are skipped with a warning, each with its reason.
 #[rustfmt::skip]
-pub(super) const IGNORED: [(&str, &str); 24] = [
+pub(super) const IGNORED: [(&str, &str); 23] = [
     ("annotations", "annotations are not passed to the container runtime"),
     ("logging", "output is stored for `starling logs`"),
     ("mem_swappiness", "tasks have no swap unless `memswap_limit` is set"),
@@ -37,7 +35,6 @@ pub(super) const IGNORED: [(&str, &str); 24] = [
     ("deploy.restart_policy.window", BACKOFF),
     ("deploy.update_config.max_failure_ratio", "an update continues only while every new task becomes ready"),
     ("ports.mode", "the port is published only on the node that runs the task"),
-    ("volumes.bind.selinux", RELABEL),
     ("configs.uid", OWNER),
     ("configs.gid", OWNER),
     ("secrets.uid", OWNER),

@@ -19,6 +19,7 @@ mod environment;
 mod groups;
 mod health;
 mod hooks;
+mod job_keys;
 mod keys;
 mod load;
 mod merge;

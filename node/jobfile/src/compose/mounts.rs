@@ -5,10 +5,10 @@ use std::path::{Component, PathBuf};
 use starling_api::{FileEntry, FileRequest, JobRequest};
 use starling_sorted::SortedMap;
 use starling_spec::CopyPolicy;
-use starling_spec::options::{ContainerOptions, REMOTE_KINDS, Storage};
+use starling_spec::options::{ContainerOptions, REMOTE_KINDS, Relabel, Storage};
 
 use super::context::FileContext;
-use super::keys::{PROPAGATION, RELABEL};
+use super::keys::PROPAGATION;
 use super::load::{Definition, Section};
 use super::problems::Problems;
 use super::read::{boolean, bytes, external, items, options, scalar, unknown};
@@ -50,6 +50,7 @@ struct Mount {
     own_options: Vec<String>,
     subpath: Option<String>,
     no_copy: bool,
+    relabel: Option<Relabel>,
     tmpfs_options: Vec<String>,
 }
 
@@ -143,6 +144,11 @@ pub(super) fn mount(
                     .no_copy
                     .then(|| mount.target.trim_end_matches('/').to_owned()),
             );
+            if let Some(relabel) = mount.relabel.filter(|_| mount.kind == Kind::Bind) {
+                options
+                    .relabel
+                    .insert(mount.target.trim_end_matches('/').to_owned(), relabel);
+            }
             add(job, mount, volumes).map_err(|text| Fault::new(node.line, text))
         });
         problems.check(added);
@@ -151,7 +157,7 @@ pub(super) fn mount(
             .budget
             .take(job.volumes[before..].iter().map(String::capacity).sum());
     }
-    if !options.storage.is_empty() || !options.no_copy.is_empty() {
+    if !options.storage.is_empty() || !options.no_copy.is_empty() || !options.relabel.is_empty() {
         options.write(&mut job.labels);
     }
     local
@@ -276,11 +282,9 @@ fn short_volume(node: &Node, problems: &mut Problems) -> Result<Mount, Fault> {
         }
         match option {
             "ro" => mount.read_only = true,
-            "z" | "Z" if is_path(source) => {
-                problems.warn(at, format!("`z` has no effect: {RELABEL}"))
-            }
+            "z" | "Z" => mount.relabel = relabel(option),
             // These options are defaults or apply only to other platforms.
-            "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
+            "rw" | "cached" | "delegated" | "consistent" => {}
             "nocopy" => mount.no_copy = true,
             "shared" | "rshared" => {
                 problems.refuse(
@@ -301,6 +305,14 @@ fn short_volume(node: &Node, problems: &mut Problems) -> Result<Mount, Fault> {
         }
     }
     Ok(mount)
+}
+
+fn relabel(option: &str) -> Option<Relabel> {
+    match option {
+        "z" => Some(Relabel::Shared),
+        "Z" => Some(Relabel::Private),
+        _ => None,
+    }
 }
 
 /// Returns whether a mode of mount propagation is accepted.
@@ -373,6 +385,11 @@ fn mount_option(
     match key {
         ("bind", "create_host_path") => mount.must_exist = !boolean(node)?,
         ("bind", "propagation") => return Ok(propagation(node.line, &scalar(node)?, problems)),
+        ("bind", "selinux") => {
+            let relabel = relabel(&scalar(node)?);
+            mount.relabel =
+                Some(relabel.ok_or_else(|| Fault::new(node.line, "`selinux` must be z or Z"))?);
+        }
         ("volume", "nocopy") => mount.no_copy = boolean(node)?,
         ("volume", "subpath") => mount.subpath = Some(scalar(node)?),
         ("tmpfs", "size") => mount

@@ -137,6 +137,8 @@ fn choose(
     };
     let is_active = |name: &String| active.contains(&name.as_str()) || active.contains(&"*");
     let (mut chosen, mut absent) = (Vec::new(), Absent::default());
+    // For each inactive profile, the line of its first service and the names of all.
+    let mut skipped = BTreeMap::new();
     for mut service in services.into_entries() {
         let profiles = service
             .node
@@ -144,8 +146,10 @@ fn choose(
             .and_then(|it| problems.check(texts(it)));
         let (profiles, name) = (profiles.unwrap_or_default(), service.key.text.clone());
         if let Some(first) = profiles.first().filter(|_| !profiles.iter().any(is_active)) {
-            let text = format!("service `{name}` is skipped: enable it with `--profile {first}`");
-            problems.warn(service.key.line, text);
+            let (_, names) = skipped
+                .entry(first.clone())
+                .or_insert((service.key.line, Vec::new()));
+            names.push(format!("`{name}`"));
             absent.skipped.insert(name, first.clone());
             continue;
         }
@@ -155,6 +159,16 @@ fn choose(
         } else {
             chosen.push(service);
         }
+    }
+    for (profile, (line, names)) in skipped {
+        let text = match &names[..] {
+            [name] => format!("service {name} is skipped: enable it with `--profile {profile}`"),
+            _ => format!(
+                "services {} are skipped: enable them with `--profile {profile}`",
+                names.join(", ")
+            ),
+        };
+        problems.warn(line, text);
     }
     (chosen, absent)
 }

@@ -119,5 +119,5 @@ fn is_meant_to_complete(service: &Service<'_>) -> bool {
     // That is how a Swarm stack runs a command once on each node.
     let is_once_per_node =
         service.each_node && job.restart.is_none() && job.update.is_none() && has_policy(service);
-    job.service == Some(false) || has_deadline || is_once_per_node
+    job.service == Some(false) || job.schedule.is_some() || has_deadline || is_once_per_node
 }

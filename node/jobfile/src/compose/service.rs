@@ -135,6 +135,7 @@ pub(super) fn service<'a>(
             .insert(service.name().to_owned(), path);
     }
     service.job.labels = environment::labels(node, file_context, problems);
+    super::job_keys::apply(&mut service, problems);
     templates::apply(&mut service, problems);
     finish(&mut service, file_context, problems);
     // Labels that the file sets itself, as an exported job has them, remain.

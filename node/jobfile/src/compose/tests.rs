@@ -3,6 +3,7 @@
 mod behaviour;
 mod files;
 mod groups;
+mod job_keys;
 mod keys;
 mod reading;
 mod stacks;

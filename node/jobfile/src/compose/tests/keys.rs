@@ -53,7 +53,7 @@ const MAPS: [(&str, &str, &str); 35] = [
     ("ports", "/services/a/ports/0", "name mode=ingress host_ip=10.0.0.1 target published protocol=udp app_protocol"),
     ("ulimits.core", "/services/a/ulimits/core", "soft=2 hard=9"),
     ("volumes", "/services/a/volumes/0", "type=image source=/b target=/b read_only consistency image"),
-    ("volumes.bind", "/services/a/volumes/0/bind", "propagation=shared create_host_path=false recursive selinux"),
+    ("volumes.bind", "/services/a/volumes/0/bind", "propagation=shared create_host_path=false recursive selinux=z"),
     ("volumes.volume", "/services/a/volumes/1/volume", "labels nocopy subpath"),
     ("volumes.tmpfs", "/services/a/volumes/2/tmpfs", "size mode"),
     ("networks.NAME", "/networks/default", r#"name driver driver_opts={"a":1} ipam external internal enable_ipv4=false
