@@ -265,13 +265,9 @@ impl Deployer<'_> {
                 }
                 DeclaredState::Stopped => break format!("a later command has stopped {name}"),
                 DeclaredState::Failed => {
-                    let (job, reason) = (
-                        service.job.unwrap_or_default(),
-                        service.reason.unwrap_or_default(),
-                    );
-                    break format!(
-                        "the update of {name} was rolled back, and {job} keeps running: {reason}"
-                    );
+                    let previous = service.job.unwrap_or_default();
+                    let reason = service.reason.unwrap_or_default();
+                    return Err(self.rolled_back(name, &previous, None, &reason).await);
                 }
                 _ => return Ok(service),
             }

@@ -26,6 +26,7 @@ pub mod plan;
 mod ports;
 pub mod quotas;
 mod renames;
+mod rolled_back;
 mod rollout;
 mod run_once;
 mod secrets;

@@ -152,21 +152,31 @@ impl Deployer<'_> {
         let job = patiently(|| self.client.job(id)).await?;
         let name = plain(&job.summary.qualified_name());
         let mut lines = vec![plain(&job.summary.health().sentence(&name))];
-        let has_exited = |task: &&TaskView| task.state != TaskState::Running;
-        let task = job
-            .tasks
-            .iter()
-            .max_by_key(|task| (task.attempts, has_exited(task)));
-        if let Some(task) = task {
-            let output = timeout(OUTPUT_TIMEOUT, self.last_output(&task.id)).await;
-            lines.extend(output.unwrap_or_default());
-        }
+        lines.extend(self.output_of_worst_task(&job).await);
         lines.push(if job.summary.state.is_over() {
             format!("see `starling logs {name}`")
         } else {
             format!("it keeps restarting; see `starling logs --previous {name}`, or stop it with `starling stop {name}`")
         });
         Ok(lines.join("\n  "))
+    }
+
+    /// Returns the last output of the task that has exited most often, or else of the latest one that has started.
+    pub(crate) async fn output_of_worst_task(&self, job: &JobDetail) -> Vec<String> {
+        let rank = |task: &&TaskView| {
+            (
+                task.attempts,
+                task.epoch > 0,
+                task.state != TaskState::Running,
+                task.index,
+            )
+        };
+        let Some(task) = job.tasks.iter().max_by_key(rank) else {
+            return Vec::new();
+        };
+        timeout(OUTPUT_TIMEOUT, self.last_output(&task.id))
+            .await
+            .unwrap_or_default()
     }
 
     /// Returns the last lines of a task's output, quoted; none if they are unavailable.
@@ -222,17 +232,19 @@ impl Deployer<'_> {
                                 "the update of {name} was cancelled: a later command has stopped or replaced the service"
                             )));
                         }
-                        return Err(DeployError::Other(format!(
-                            "the update of {name} was rolled back, and {} keeps running: {}",
-                            update.replaces,
-                            reason()
-                        )));
+                        return Err(self
+                            .rolled_back(&name, &update.replaces, Some(job), &reason())
+                            .await);
                     }
                     UpdateState::Paused => {
-                        return Err(DeployError::Other(format!(
+                        let mut lines = vec![format!(
                             "the update of {name} is paused with tasks of both versions: {}; undo it with `starling rollback {job}`",
                             reason()
-                        )));
+                        )];
+                        if let Ok(failed) = self.client.job(job).await {
+                            lines.extend(self.output_of_worst_task(&failed).await);
+                        }
+                        return Err(DeployError::Other(lines.join("\n  ")));
                     }
                     UpdateState::UnderWay if update.reason.as_deref() == Some(OFFLINE_WAIT) => {
                         self.warn(&format!(

@@ -104,6 +104,38 @@ async fn a_service_is_updated_scaled_and_rolled_back() {
 }
 
 #[tokio::test]
+async fn a_failed_update_shows_its_output_and_its_outage() {
+    let world = World::of(1).await;
+    let file = world.root().join("web.toml");
+    let apply = async |script: &str| {
+        let text = format!(
+            "project = 'shop'\n[[job]]\nname = 'web'\nrestart = 'always'\ncommand = ['sh', '-c', '{script}']\n\
+             update = {{ order = 'stop-first', watch = '3s' }}"
+        );
+        std::fs::write(&file, text).unwrap();
+        world.cli(0, &["apply", "-f", file.to_str().unwrap()]).await
+    };
+    apply("exec sleep 1000").await.ok();
+    let error = apply("echo no such host $((6 * 7)) >&2; exit 1")
+        .await
+        .fails(1);
+    assert!(
+        error.contains("starts again after an outage") && error.contains("| no such host 42"),
+        "{error}"
+    );
+    let failed = error
+        .split("see `starling logs ")
+        .nth(1)
+        .unwrap()
+        .split('`')
+        .next()
+        .unwrap();
+    let logs = world.cli(0, &["logs", failed]).await;
+    assert!(logs.err.contains("no such host 42"), "{logs:?}");
+    world.end().await;
+}
+
+#[tokio::test]
 async fn a_process_that_fails_its_health_check_is_restarted() {
     let world = World::of(2).await;
     // The check passes for one second, then fails.

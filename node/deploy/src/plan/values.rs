@@ -73,8 +73,15 @@ fn compare(key: String, values: [&Value; 4], all: &mut Vec<Difference>) {
             .map(Vec::len)
             .max()
             .unwrap_or(0);
-        return (0..length)
-            .for_each(|at| compare(format!("{key}[{at}]"), values.map(|it| &it[at]), all));
+        for at in 0..length {
+            // A file is known by its destination, if that stays the same.
+            let destination = new[at]["dest"]
+                .as_str()
+                .filter(|_| old[at]["dest"] == new[at]["dest"]);
+            let entry = destination.map_or_else(|| at.to_string(), str::to_owned);
+            compare(format!("{key}[{entry}]"), values.map(|list| &list[at]), all);
+        }
+        return;
     }
     let text = |value: &Value| match value {
         Value::Null => "(none)".to_owned(),
@@ -92,6 +99,15 @@ fn compare(key: String, values: [&Value; 4], all: &mut Vec<Difference>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_changed_file_is_named_by_its_destination() {
+        let files = |hash: &str| serde_json::json!([{"dest": "/etc/app.conf", "hash": hash}]);
+        let (old, new) = (files("1"), files("2"));
+        let mut all = Vec::new();
+        compare("files".to_owned(), [&old, &new, &old, &new], &mut all);
+        assert_eq!(all[0].key, "files[/etc/app.conf].hash");
+    }
 
     #[test]
     fn changed_variables_are_named_without_their_values() {
