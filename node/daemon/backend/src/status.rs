@@ -41,6 +41,10 @@ impl NodeService {
                 .problem()
                 .map(|(level, text)| (level, None, text)),
         );
+        let full = self.services.ingress_problem().await;
+        found
+            .problems
+            .extend(full.map(|text| (HealthLevel::Warning, None, text)));
         let now = self.clock.dates().millis(self.clock.now()) / 1_000;
         found.certificates = self.ingress.dns_certificates(now);
         let certificates = self.ingress.certificate_problems(now);

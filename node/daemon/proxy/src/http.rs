@@ -15,6 +15,7 @@ mod forward;
 mod forward_auth;
 mod handler;
 mod head;
+mod idle;
 mod path;
 mod pool;
 mod published;

@@ -219,6 +219,12 @@ impl Directory {
         ledger.totals(self.inbound().take_load())
     }
 
+    /// A message for `status`, if the ingress has recently been at a limit.
+    pub async fn ingress_problem(&self) -> Option<String> {
+        self.proxy().measure().await;
+        self.proxy().ledger().ingress_problem(Instant::now())
+    }
+
     /// Whether this node is receiving a member's endpoints.
     pub fn has_endpoints_of(&self, node: NodeId) -> bool {
         self.view().reports().contains_key(&node)

@@ -92,6 +92,9 @@ impl Recent {
     }
 }
 
+/// Time for which `status` reports a full ingress.
+const LIMIT_REPORT_TIME: Duration = Duration::from_mins(10);
+
 /// The open connections, and the counts since the daemon started.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
@@ -114,6 +117,8 @@ pub(crate) struct Ledger {
     pub(crate) unrecorded: SortedMap<JobId, Latencies>,
     /// The last report of each proxy, for its open connections.
     last: SortedMap<u64, Usage>,
+    /// When a proxy last reported that the ingress was at a limit.
+    ingress_full_at: Option<Instant>,
     /// Without the open connections.
     totals: Totals,
 }
@@ -172,8 +177,22 @@ impl Ledger {
         add_counts(&mut self.totals.inbound, usage.inbound);
         add_counts(&mut self.totals.outbound, usage.outbound);
         add_counts(&mut self.totals.ingress, usage.ingress);
+        if usage.ingress.queued + usage.ingress.refused > 0 {
+            self.ingress_full_at = Some(now);
+        }
         (self.totals.answers.iter_mut().zip(usage.answers)).for_each(|(total, new)| *total += new);
         self.last.insert(proxy, usage);
+    }
+
+    /// A message for `status`, if the ingress has recently been at a limit.
+    pub(crate) fn ingress_problem(&self, now: Instant) -> Option<String> {
+        self.ingress_full_at
+            .filter(|at| now < *at + LIMIT_REPORT_TIME)?;
+        Some(
+            "the ingress has reached its limit of connections, in total or from one address, so it has closed idle ones, \
+             or has delayed or refused clients; spread the clients over more ingress nodes"
+                .to_owned(),
+        )
     }
 
     /// A proxy has ended, and its connections with it.

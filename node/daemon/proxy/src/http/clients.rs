@@ -1,23 +1,31 @@
 //! Limits client connections, in total and per IP address.
 
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use starling_sorted::SortedMap;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 
+use crate::http::idle::HttpConnections;
 use crate::limit::Counter;
 use crate::protocol::Load;
 
-/// Maximum number of concurrent connections. Further clients wait.
+/// Maximum number of concurrent connections. A further client replaces an idle one, or waits.
 const MAX_CONNECTIONS: usize = 4_096;
+/// Time after which a waiting client looks for another idle connection.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of connections per IP address, so that one client cannot lock out the others.
 const MAX_PER_ADDRESS: usize = 1_024;
 
 /// Counts open client connections, or HTTP/2 requests.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientLimits {
+    pub(crate) connections: HttpConnections,
+    maximum: usize,
     permit: Arc<Semaphore>,
     queued: Arc<Counter>,
     refused: Arc<Counter>,
@@ -34,28 +42,42 @@ pub(crate) struct ClientPermit {
 
 impl Default for ClientLimits {
     fn default() -> Self {
+        Self::new(MAX_CONNECTIONS)
+    }
+}
+
+impl ClientLimits {
+    pub(crate) fn new(maximum: usize) -> Self {
         Self {
-            permit: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+            connections: HttpConnections::default(),
+            maximum,
+            permit: Arc::new(Semaphore::new(maximum)),
             per_address: Arc::default(),
             queued: Arc::default(),
             refused: Arc::default(),
         }
     }
-}
 
-impl ClientLimits {
     /// Waits for a permit. `None` if the address is at its own limit.
     pub(crate) async fn acquire(&self, address: IpAddr) -> Option<ClientPermit> {
-        if self.permit.available_permits() == 0
-            && let Some(queued) = self.queued.count()
-        {
+        if let Ok(permit) = Arc::clone(&self.permit).try_acquire_owned() {
+            return self.assign(Some(permit), address);
+        }
+        if let Some(queued) = self.queued.count() {
+            let maximum = self.maximum;
             tracing::warn!(
-                maximum = MAX_CONNECTIONS,
+                maximum,
                 queued,
-                "ingress clients wait: too many connections are open"
+                "the ingress is full; it closes idle connections, or clients wait"
             );
         }
-        self.assign(Arc::clone(&self.permit).acquire_owned().await.ok(), address)
+        let mut permit = pin!(Arc::clone(&self.permit).acquire_owned());
+        loop {
+            self.connections.evict_oldest();
+            if let Ok(permit) = timeout(EVICTION_INTERVAL, &mut permit).await {
+                return self.assign(permit.ok(), address);
+            }
+        }
     }
 
     /// Takes a permit for an address without waiting. `None` if a limit is reached.
@@ -87,7 +109,7 @@ impl ClientLimits {
 
     /// Completes when no permit is in use.
     pub(crate) async fn all_closed(&self) {
-        let _ = self.permit.acquire_many(MAX_CONNECTIONS as u32).await;
+        let _ = self.permit.acquire_many(self.maximum as u32).await;
     }
 
     /// The permits in use, and the counts since the last call.
@@ -101,7 +123,7 @@ impl ClientLimits {
 
     /// The number of permits in use.
     pub(crate) fn count(&self) -> usize {
-        MAX_CONNECTIONS - self.permit.available_permits()
+        self.maximum - self.permit.available_permits()
     }
 }
 

@@ -13,12 +13,11 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use parking_lot::Mutex;
 use starling_peer::caller::Caller;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
@@ -26,6 +25,7 @@ use crate::http::clients::{ClientLimits, ClientPermit};
 use crate::http::forward::holding;
 use crate::http::handler::Handler;
 use crate::http::head::ClientInfo;
+use crate::http::idle::Activity;
 use crate::http::pool::Owner;
 use crate::http::raw_query::{Masking, RawQueries};
 use crate::http::reply::Reply;
@@ -66,8 +66,7 @@ pub(crate) struct ClientConnection {
     pub(crate) client: ClientInfo,
     /// Its claim to connections of the pool.
     pub(crate) owner: Owner,
-    /// The number of requests in progress, and the time at which the last one ended.
-    requests: Mutex<(usize, Instant)>,
+    activity: Arc<Activity>,
     /// Signals an HTTP/2 request.
     is_http2: Notify,
     queries: Arc<RawQueries>,
@@ -77,14 +76,7 @@ pub(crate) struct ClientConnection {
 impl ClientConnection {
     /// Completes when there has been no request for [`HEAD_TIMEOUT`]. hyper has no such timeout for HTTP/2.
     async fn idle(&self) {
-        loop {
-            let ((open, ended_at), now) = (*self.requests.lock(), Instant::now());
-            match open {
-                0 if now >= ended_at + HEAD_TIMEOUT => return,
-                0 => sleep_until(ended_at + HEAD_TIMEOUT).await,
-                _ => sleep_until(now + HEAD_TIMEOUT).await,
-            }
-        }
+        self.activity.idle_for(HEAD_TIMEOUT).await;
     }
 }
 
@@ -93,7 +85,7 @@ struct OpenRequest(Arc<ClientConnection>, bool);
 
 impl OpenRequest {
     fn new(connection: Arc<ClientConnection>) -> Self {
-        connection.requests.lock().0 += 1;
+        connection.activity.begin_request();
         Self(connection, false)
     }
 }
@@ -103,13 +95,12 @@ impl Drop for OpenRequest {
         if self.1 {
             self.0.queries.expect_request();
         }
-        let mut requests = self.0.requests.lock();
-        *requests = (requests.0 - 1, Instant::now());
+        self.0.activity.end_request();
     }
 }
 
 impl<S: Site> Server<S> {
-    /// Accepts clients until the server drains. At the limit, further ones wait in the listener's backlog.
+    /// Accepts clients until the server drains. While all connections are busy, further ones wait in the listener's backlog.
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener, tls: Option<TlsAcceptor>) {
         while let Some(Some((stream, from))) =
             self.draining.run_until_cancelled(accept(&listener)).await
@@ -137,13 +128,14 @@ impl<S: Site> Server<S> {
         let _ = rustix::net::sockopt::set_socket_keepalive(&stream, true);
         // This fails only if the client has already disconnected.
         let to = stream.local_addr().unwrap_or(from);
+        let registration = self.clients.connections.register();
         let connection = Arc::new(ClientConnection {
             client: ClientInfo {
                 caller: Caller { from, to },
                 is_secure: tls.is_some(),
             },
             owner: self.handler.pool.owner(),
-            requests: Mutex::new((0, Instant::now())),
+            activity: Arc::clone(&registration.activity),
             is_http2: Notify::new(),
             queries: Arc::default(),
             _held: held,
@@ -201,6 +193,7 @@ impl<S: Site> Server<S> {
                 biased;
                 () = goes_away => false,
                 () = self.closing.cancelled() => false,
+                () = client.activity.evicted.cancelled() => false,
                 () = client.idle() => true,
             }
         }]);

@@ -136,6 +136,10 @@ async fn serve_routes(task: SocketAddr, routes: Vec<Route>) -> SocketAddr {
 }
 
 async fn start(site: Tasks) -> SocketAddr {
+    start_with(site, ClientLimits::default()).await
+}
+
+async fn start_with(site: Tasks, clients: ClientLimits) -> SocketAddr {
     let draining = site.draining.clone();
     let server = Server {
         handler: Handler {
@@ -146,7 +150,7 @@ async fn start(site: Tasks) -> SocketAddr {
             pool: Pool::default(),
         },
         streams: ClientLimits::default(),
-        clients: ClientLimits::default(),
+        clients,
         threads: Arc::new(Threads::new()),
         draining,
         closing: CancellationToken::new(),
@@ -335,4 +339,31 @@ async fn oversized_heads_and_missing_hosts_are_rejected() {
             "{answer}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_full_ingress_closes_its_oldest_idle_connection_for_a_new_client() {
+    let clients = ClientLimits::new(2);
+    let address = start_with(Tasks::default(), clients.clone()).await;
+    let request = async |client: &mut TcpStream| {
+        client
+            .write_all(b"HEAD / HTTP/1.1\r\nHost: app\r\n\r\n")
+            .await
+            .unwrap();
+        let mut response = Vec::new();
+        while !response.ends_with(b"\r\n\r\n") {
+            response.push(client.read_u8().await.unwrap());
+        }
+        assert!(response.starts_with(b"HTTP/1.1 404"));
+    };
+    let mut all = Vec::new();
+    for _ in 0..3 {
+        let mut client = TcpStream::connect(address).await.unwrap();
+        request(&mut client).await;
+        all.push(client);
+    }
+    // The idle timeout would have closed both earlier connections.
+    assert_eq!(all[0].read(&mut [0]).await.unwrap(), 0);
+    request(&mut all[1]).await;
+    assert_eq!(clients.take_load().queued, 1);
 }
