@@ -54,8 +54,19 @@ struct Process {
     credentials: Vec<String>,
 }
 
+/// With `--json`, restic 0.18 and later print the error that ends them in this form.
+#[derive(serde::Deserialize)]
+struct ExitError {
+    message: String,
+}
+
 /// The error that restic's messages describe.
 fn failure(messages: &str, credentials: &[String]) -> BackupError {
+    let decode = |line: &str| {
+        serde_json::from_slice(line.as_bytes())
+            .map_or_else(|_| line.to_owned(), |error: ExitError| error.message)
+    };
+    let messages = Vec::from_iter(messages.lines().map(decode)).join("\n");
     if messages.contains("wrong password or no key found") {
         return BackupError::WrongKey;
     }
@@ -71,7 +82,12 @@ fn failure(messages: &str, credentials: &[String]) -> BackupError {
     for value in credentials.iter().filter(|it| it.len() >= 8) {
         text = text.replace(value, "[hidden]");
     }
-    let text = String::from_iter(text.chars().take(MAX_MESSAGE));
+    let mut text = String::from_iter(text.chars().take(MAX_MESSAGE));
+    // ssh has exited before the SFTP session began. restic does not always pass on its message.
+    if messages.contains("unable to start the sftp session") {
+        text += "; the daemon's user must be able to log in without a question: run `sudo ssh USER@HOST` on this node, \
+                 accept the host key, and install a key without a passphrase";
+    }
     match text.is_empty() {
         true => BackupError::Killed,
         false => BackupError::Restic(starling_api::text::plain(&text)),
@@ -432,6 +448,26 @@ impl Repository {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_in_json_is_shown_as_text() {
+        let json = r#"{"message_type":"exit_error","code":10,"message":"Fatal: repository does not exist\nIs there one at /b?"}"#;
+        let text = failure(json, &[]).to_string();
+        assert!(
+            text.ends_with(": repository does not exist; Is there one at /b?"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn a_failed_login_by_ssh_has_a_remedy() {
+        let messages = "Fatal: unable to start the sftp session, error: error receiving version packet from server";
+        assert!(
+            failure(messages, &[])
+                .to_string()
+                .contains("sudo ssh USER@HOST")
+        );
+    }
 
     #[test]
     fn a_corrupt_block_is_no_problem_of_a_lock() {

@@ -16,6 +16,8 @@ use tokio::process::Command;
 const GIT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum length of a program's error, in bytes.
 const MAX_ERROR: usize = 1_500;
+/// The length of a commit's ID in a repository with SHA-256 objects.
+const SHA256_DIGITS: usize = 64;
 /// The variables of the daemon that `git` needs to reach a server.
 const INHERITED: [&str; 9] = [
     "PATH",
@@ -256,7 +258,8 @@ impl Checkout<'_> {
     }
 
     /// Fetches a reference, which may have moved since it was seen. Returns its commit and its files.
-    pub(super) async fn fetch(&self, reference: &str) -> Result<(String, PathBuf), ProgramError> {
+    pub(super) async fn fetch(&self, head: &Head) -> Result<(String, PathBuf), ProgramError> {
+        let reference = &*head.reference;
         let files = self.dir.join("files");
         // A new clone is immune to force-pushes and to the locks of a process that was killed, and does not grow.
         for old in [self.dir.join("git"), files.clone()]
@@ -266,7 +269,14 @@ impl Checkout<'_> {
             tokio::fs::remove_dir_all(old).await?;
         }
         let git = async |args: &[&str]| run(&mut self.git(args)?, GIT_TIMEOUT).await;
-        git(&["init", "--quiet", "--bare", "--template="]).await?;
+        let mut init = self.git(&["init", "--quiet", "--bare", "--template="])?;
+        // The clone must hash objects as the repository does, whatever the default of this version of git is.
+        let hash = if head.commit.len() == SHA256_DIGITS {
+            "sha256"
+        } else {
+            "sha1"
+        };
+        run(init.env("GIT_DEFAULT_HASH", hash), GIT_TIMEOUT).await?;
         let url = &*self.repository.url;
         match git(&[
             "fetch",

@@ -251,7 +251,7 @@ impl Poller {
         };
         let head = checkout.head().await?;
         let mut inputs = Inputs {
-            commit: head.commit,
+            commit: head.commit.clone(),
             secrets: cluster.local.secrets.user_versions(&project).await?,
         };
         inputs.secrets.retain(|id| id.name != repository.secret);
@@ -271,7 +271,7 @@ impl Poller {
                 cause: failure.cause.clone(),
             });
         }
-        let (commit, files) = checkout.fetch(&head.reference).await?;
+        let (commit, files) = checkout.fetch(&head).await?;
         inputs.commit = commit;
         let standing = self.standing().await?;
         let mut order = self.order(&inputs, standing.last).await?;

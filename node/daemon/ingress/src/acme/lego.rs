@@ -43,15 +43,20 @@ const INHERITED: [&str; 7] = [
     "NO_PROXY",
 ];
 
+const RELEASES: &str = "https://github.com/go-acme/lego/releases";
+
 /// Texts by their path in lego's directory.
 type Files = SortedMap<PathBuf, String>;
 
 #[derive(Debug, thiserror::Error)]
 enum LegoError {
-    #[error(
-        "the program lego is not installed; install it on each ingress node, for example with `apt install lego`"
-    )]
+    #[error("the program lego is not installed; install it on each ingress node from {RELEASES}")]
     Missing,
+    #[error(
+        "this node's lego lacks the DNS provider `{0}`; check the name with `lego dnshelp`. Debian's build omits many \
+         providers that it lists, so install lego from {RELEASES}"
+    )]
+    UnknownProvider(String),
     #[error("lego needs an email address; set `acme_contact` on each ingress node")]
     NoContact,
     #[error(
@@ -249,6 +254,9 @@ impl Authority {
             && let Err(error) = self.dir.write(&account_file, &text)
         {
             tracing::warn!(error, "cannot store lego's account");
+        }
+        if !has_succeeded && output.contains("unrecognized DNS provider") {
+            return Err(LegoError::UnknownProvider(order.provider.clone()));
         }
         if !has_succeeded {
             return Err(LegoError::Failed(message(&output, &variables)));

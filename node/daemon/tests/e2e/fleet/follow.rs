@@ -575,3 +575,21 @@ async fn the_newest_commit_runs_after_a_partition() {
     }
     world.end().await;
 }
+
+#[tokio::test]
+async fn a_repository_with_sha256_objects_is_followed() {
+    if !has_programs(&["git"]) {
+        return;
+    }
+    let world = World::of(1).await;
+    let served = Served::new(&world);
+    std::fs::remove_dir_all(served.repository.0.join(".git")).unwrap();
+    served
+        .repository
+        .git("init -q -b main --object-format=sha256");
+    served.repository.commit(&web(1));
+    served.follow(&world, &[]).await;
+    runs(&world, 0, 1).await;
+    served.end().await;
+    world.end().await;
+}
