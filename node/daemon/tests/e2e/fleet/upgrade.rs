@@ -118,7 +118,12 @@ async fn a_bad_package_stops_at_the_first_node_and_a_good_one_reaches_an_offline
     restart(&mut world, 2).await;
     upgrade_when(&world, 2, |it| it.nodes.iter().any(is_lost)).await;
     restart(&mut world, first).await;
-    let view = upgrade_when(&world, 2, |it| it.halted.is_some()).await;
+    // The halt is in the membership log and the failure in a node's record, so either can arrive first.
+    let has_failed = |node: &starling_api::fleet::NodeUpgrade| node.state == "failed";
+    let view = upgrade_when(&world, 2, |view| {
+        view.halted.is_some() && view.nodes.iter().any(has_failed)
+    })
+    .await;
     assert_eq!(states(&view), ["failed", "skipped", "waiting"]);
     assert!(
         world
