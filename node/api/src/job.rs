@@ -118,6 +118,15 @@ pub struct JobSummary {
     /// The job's health.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<JobHealth>,
+    /// The names of the nodes that run its tasks, sorted; at most 16.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<String>,
+    /// The image of its main container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
+    /// The ports that it publishes on its nodes, as in the job key `ports`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<String>,
 }
 
 /// The status of a job's schedule.

@@ -78,7 +78,10 @@ impl ClusterStatus {
         volumes: &[VolumeStatus],
         others: Vec<Problem>,
     ) -> Self {
-        let mut problems: Vec<Problem> = nodes.iter().flat_map(node_problems).collect();
+        let mut problems: Vec<Problem> = nodes
+            .iter()
+            .flat_map(|node| node_problems(node, nodes))
+            .collect();
         problems.extend(jobs.silent.iter().map(|node| {
             let text = format!("{} did not respond, so jobs may be missing", node.label());
             Problem {
@@ -126,8 +129,19 @@ fn job_problems(jobs: &[JobSummary]) -> impl Iterator<Item = Problem> {
     })
 }
 
-fn node_problems(node: &NodeView) -> impl Iterator<Item = Problem> {
+fn node_problems(node: &NodeView, all: &[NodeView]) -> impl Iterator<Item = Problem> {
+    let is_successor =
+        |other: &NodeView| other.name == node.name && other.state == NodeState::Alive;
     let found = match node.state {
+        // The name alone would seem to mean the machine that has replaced it.
+        NodeState::Dead if all.iter().any(is_successor) => {
+            let id = node.id.get(..8).unwrap_or(&node.id);
+            let text = format!(
+                "the earlier node {} ({id}) is unreachable; if the other one of that name has replaced it, run `starling nodes rm {id}`",
+                node.name
+            );
+            vec![(HealthLevel::Error, Some(text))]
+        }
         NodeState::Left => Vec::new(),
         NodeState::Dead => {
             let (name, age) = (node.reference(), span(node.record_age_ms));

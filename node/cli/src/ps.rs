@@ -19,6 +19,8 @@ use crate::{performance, resolve, runs, units, values};
 
 /// Number of finished jobs in the table, unless all are requested.
 const RECENT_JOBS: usize = 10;
+/// Number of nodes or ports in a cell.
+const MAX_LISTED: usize = 3;
 
 /// List the cluster's jobs, or a job's tasks
 ///
@@ -238,12 +240,21 @@ pub(crate) fn jobs_table(jobs: &[JobSummary], now_ms: u64, style: Style) -> Stri
     let mut heads = vec!["!JOB"];
     heads.extend(has_projects.then_some("PROJECT"));
     heads.extend(["NAME", "!STATE"]);
-    // On a narrow terminal, the counts are dropped before the reason.
-    heads.extend(match has_details {
-        true => ["?>TASKS", "?>WAIT", "?>RUN", "?>OK", "?>FAILED"],
-        false => [">TASKS", ">WAIT", ">RUN", ">OK", ">FAILED"],
-    });
-    heads.extend(["?>STOPPED", "?>RETRIES", "?>AGE", "?OWNER"]);
+    // A service's state has its counts.
+    let has_batch = jobs.iter().any(|job| !job.health().service);
+    if has_batch {
+        // On a narrow terminal, the counts are dropped before the reason.
+        heads.extend(match has_details {
+            true => ["?>TASKS", "?>WAIT", "?>RUN", "?>OK", "?>FAILED"],
+            false => [">TASKS", ">WAIT", ">RUN", ">OK", ">FAILED"],
+        });
+        heads.push("?>STOPPED");
+    }
+    heads.extend(["?>RETRIES", "?>AGE", "NODES"]);
+    let has_images = jobs.iter().any(|job| job.image.is_some());
+    let has_ports = jobs.iter().any(|job| !job.ports.is_empty());
+    heads.extend(has_images.then_some("?IMAGE"));
+    heads.extend(has_ports.then_some("?PORTS"));
     if has_schedules {
         heads.extend(["?LAST RUN", "?RESULT", "?NEXT RUN"]);
     }
@@ -261,13 +272,17 @@ pub(crate) fn jobs_table(jobs: &[JobSummary], now_ms: u64, style: Style) -> Stri
             job.succeeded,
             job.failed,
             job.stopped,
-            job.retries,
         ];
-        cells.extend(counts.map(|count| count.to_string()));
+        if has_batch {
+            cells.extend(counts.map(|count| count.to_string()));
+        }
         cells.extend([
+            job.retries.to_string(),
             units::ago(now_ms, job.submitted_at_ms),
-            job.owner.label().to_owned(),
+            listed(&job.nodes),
         ]);
+        cells.extend(has_images.then(|| or_dash(job.image.as_deref().unwrap_or_default())));
+        cells.extend(has_ports.then(|| listed(&job.ports)));
         if has_schedules {
             cells.extend(schedule_cells(job));
         }
@@ -275,6 +290,14 @@ pub(crate) fn jobs_table(jobs: &[JobSummary], now_ms: u64, style: Style) -> Stri
         rows.row(tone(health.level), cells);
     }
     rows.render(style)
+}
+
+/// The first values of a list, for a cell.
+fn listed(values: &[String]) -> String {
+    match values.split_at_checked(MAX_LISTED) {
+        Some((first, [_, ..])) => format!("{},...", first.join(",")),
+        _ => or_dash(&values.join(",")),
+    }
 }
 
 /// The time and result of a job's last run, and the time of its next one.

@@ -124,7 +124,13 @@ impl ContentError {
     /// As [`ContentError::io`], but recovers a `ContentError` that passed through I/O code.
     pub(crate) fn from_io(what: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
         let inner = source.downcast::<Self>();
-        inner.unwrap_or_else(|source| Self::io(what, path, source))
+        inner.unwrap_or_else(|source| match source.kind() {
+            // Only a write fails in this way, so the fault is in the place to which the file was being copied.
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                Self::io("write a copy of", path, source)
+            }
+            _ => Self::io(what, path, source),
+        })
     }
 
     pub(crate) fn io(what: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
@@ -149,5 +155,21 @@ impl ContentError {
             Self::Io { source, .. } => source.kind() == io::ErrorKind::StorageFull,
             _ => false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_not_blamed_on_the_file_that_is_read() {
+        let error = ContentError::from_io("read", "db/1", io::ErrorKind::StorageFull.into());
+        assert!(
+            error
+                .to_string()
+                .starts_with("cannot write a copy of `db/1`"),
+            "{error}"
+        );
     }
 }

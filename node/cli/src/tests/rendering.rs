@@ -65,13 +65,67 @@ fn jobs_as_a_table() {
     stopped.name = String::new();
     stopped.state = JobState::Stopped;
     let expected = "\
-JOB            NAME    STATE     TASKS  WAIT  RUN  OK  FAILED  STOPPED  RETRIES  AGE  OWNER  DETAILS
+JOB            NAME    STATE     TASKS  WAIT  RUN  OK  FAILED  STOPPED  RETRIES  AGE  NODES  DETAILS
 28t5cy4tqkff0  digest  degraded      4     1    1   1       1        0        2  10s  attic  1 of 4 tasks failed
 28t5cy4tqkff0  -       stopped       4     1    1   1       1        0        2  10s  attic
 ";
     let table = ps::jobs_table(&[samples::summary(), stopped], NOW, PLAIN);
     assert_eq!(table, expected, "\n{table}");
     assert_eq!(ps::jobs_table(&[], NOW, PLAIN), "no jobs\n");
+}
+
+#[test]
+fn a_table_of_services_shows_where_they_run() {
+    use starling_api::{JobCondition, JobHealth, JobSummary};
+    let service = JobSummary {
+        health: Some(JobHealth::new(JobCondition::Healthy, Some((4, 4)), None)),
+        nodes: ["attic", "cellar", "garage", "shed"]
+            .map(str::to_owned)
+            .to_vec(),
+        image: Some("nginx:1.29".into()),
+        ports: vec!["8080:80".into()],
+        ..samples::summary()
+    };
+    let expected = "\
+JOB            NAME    STATE        RETRIES  AGE  NODES                    IMAGE       PORTS
+28t5cy4tqkff0  digest  healthy 4/4        2  10s  attic,cellar,garage,...  nginx:1.29  8080:80
+";
+    let jobs = [service];
+    assert_eq!(ps::jobs_table(&jobs, NOW, PLAIN), expected);
+    let narrow = ps::jobs_table(&jobs, NOW, Style { width: 80, ..PLAIN });
+    assert!(
+        narrow.lines().all(|line| line.len() <= 80) && narrow.contains("attic,cellar"),
+        "{narrow}"
+    );
+}
+
+#[test]
+fn a_dead_node_is_distinguished_from_its_replacement_of_the_same_name() {
+    let earlier = starling_api::NodeView {
+        id: "a".repeat(52),
+        state: NodeState::Dead,
+        ..samples::node()
+    };
+    let jobs = starling_api::Answer::complete(Vec::new());
+    let status = starling_api::ClusterStatus::new(&[earlier, samples::node()], &jobs, &[]);
+    let page = crate::status::page(&status, &[], PLAIN);
+    assert!(page.contains("`starling nodes rm aaaaaaaa`"), "{page}");
+}
+
+#[test]
+fn a_node_page_shows_why_its_runtime_is_unusable() {
+    let mut node = samples::node();
+    node.containers = None;
+    node.labels.insert(
+        starling_api::NodeView::RUNTIME_PROBLEM.into(),
+        "its disk is full".into(),
+    );
+    let page = crate::node_page::node_page(&node, PLAIN);
+    assert_eq!(page.matches("its disk is full").count(), 1);
+    assert!(
+        page.contains("containers  unusable: its disk is full"),
+        "{page}"
+    );
 }
 
 #[test]

@@ -87,7 +87,14 @@ async fn a_sleeping_service_is_updated_restarted_and_rolled_back() {
     let path = file(&world, "1000", keys);
     let (apply, plan) = (["apply", "-f", &path], ["plan", "-f", &path]);
     world.cli(0, &apply).await.ok();
-    prints(&world, 0, "ps", "web asleep 0 0 0").await;
+    prints(&world, 0, "ps", "web asleep").await;
+    let job = world.first_job(0).await;
+    world
+        .job_when(0, &job, |job| {
+            let summary = &job.summary;
+            summary.count + summary.pending + summary.starting + summary.running == 0
+        })
+        .await;
     prints(&world, 0, "services", "shop/web asleep").await;
     prints(&world, 0, "why web", "the service is asleep").await;
     prints(&world, 0, "events --json", "job-asleep").await;

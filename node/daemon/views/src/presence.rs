@@ -84,23 +84,23 @@ pub(crate) fn waits_for(engine: &Engine, job: &Job, index: u32, task: &Task) -> 
                         .volume_copies()
                         .filter(|it| it.volume == home.volume && it.is_of(home))
                 });
-            let note = match job.spec.volume_copies.get(volume) {
-                Some(_) if !copies.any(|it| is_live(&it.node)) => {
-                    "; no reachable node has an intact copy".to_owned()
+            let has_copy = copies.any(|copy| is_live(&copy.node));
+            let policy = job.spec.volume_copies.get(volume);
+            let lost_after = policy
+                .and_then(|policy| policy.lost_after_ms)
+                .map(Duration::from_millis);
+            let restore =
+                format!("if {name} is lost, run `starling restore KEY --volume {volume} --force`");
+            let note = match lost_after {
+                _ if !has_copy && policy.is_some() => {
+                    format!("; no reachable node has an intact copy; {restore}")
                 }
-                Some(policy)
-                    if policy
-                        .lost_after_ms
-                        .is_some_and(|ms| downtime / 2 > Duration::from_millis(ms)) =>
-                {
-                    format!(
-                        "; the failover is overdue, so if {name} is switched off, run `starling volume promote {volume}`"
-                    )
-                }
-                None if copies.any(|it| is_live(&it.node)) => {
-                    format!("; if {name} is lost, run `starling volume promote {volume}`")
-                }
-                _ => String::new(),
+                _ if !has_copy => format!("; {restore}"),
+                Some(limit) if downtime / 2 > limit => format!(
+                    "; the failover is overdue, so if {name} is switched off, run `starling volume promote {volume}`"
+                ),
+                Some(limit) => format!("; it continues from a copy after {}", span(limit)),
+                None => format!("; if {name} is lost, run `starling volume promote {volume}`"),
             };
             let downtime = span(downtime);
             return Some(format!(

@@ -1,5 +1,7 @@
 //! API views of nodes, jobs, tasks and events.
 
+use std::collections::BTreeSet;
+
 use starling_api::{
     Amount, ContainersView, Event, EventKind, HealthState, JobDetail, JobState, JobSummary,
     NodeRef, NodeState, NodeView, PressureView, ProgressView, ResidentView, ResidentsView,
@@ -11,7 +13,7 @@ use starling_engine::{Engine, Job, Task};
 use starling_gossip::{Member, MemberState};
 use starling_placement::{Resources, gang};
 use starling_request::request_from_spec;
-use starling_sorted::{Order as _, SortedMap};
+use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_wire::jobs::Progress;
 use starling_wire::{Health, JobId, JobSpec, NodeId};
 
@@ -197,9 +199,45 @@ pub fn summary(engine: &Engine, job: &Job, dates: Dates) -> JobSummary {
         update: updates::view(engine, job),
         target: performance::target(engine, job, dates),
         health: None,
+        nodes: host_names(engine, job),
+        image: job
+            .spec
+            .container
+            .as_ref()
+            .map(|container| container.image.clone()),
+        ports: job
+            .spec
+            .container
+            .iter()
+            .flat_map(|container| &container.ports)
+            .map(ToString::to_string)
+            .collect(),
     };
     summary.health = Some(super::health::of(engine, job, &summary, dates));
     summary
+}
+
+/// The names of the reachable nodes on which a job's tasks run or start.
+fn host_names(engine: &Engine, job: &Job) -> Vec<String> {
+    const MAX_NAMES: usize = 16;
+    let tasks = (0..)
+        .zip(&job.tasks)
+        .map(|(index, task)| presence::shown(engine, job, index, task));
+    let is_placed = |task: &&Task| {
+        matches!(
+            state(presence::state(engine, task)),
+            TaskState::Starting | TaskState::Running
+        )
+    };
+    let hosts: SortedSet<NodeId> = tasks
+        .filter(is_placed)
+        .filter_map(|task| task.node)
+        .collect();
+    let names: BTreeSet<String> = hosts
+        .iter()
+        .map(|node| node_ref(engine, node).label().to_owned())
+        .collect();
+    names.into_iter().take(MAX_NAMES).collect()
 }
 
 /// The next and last run times of a scheduled job.

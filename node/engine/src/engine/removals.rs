@@ -94,14 +94,17 @@ impl Engine {
             .find(|home| !force && home.node == Some(node))
         {
             let volume = &home.volume;
-            let (data, remedy) = match self.volume_copies().any(|copy| copy.is_of(home)) {
+            let mut copies = self.volume_copies().filter(|copy| copy.volume == *volume);
+            let (data, remedy) = match copies.any(|copy| copy.is_of(home)) {
                 true => (
                     "the newest data",
                     format!("`starling volume promote {volume}` continues from a copy"),
                 ),
                 false => (
                     "the only data",
-                    format!("`starling volume forget {volume}` gives that data up"),
+                    format!(
+                        "`starling restore KEY --volume {volume} --force` continues from a backup, and `starling volume forget {volume}` gives that data up"
+                    ),
                 ),
             };
             let problem = format!("node {name} has {data} of volume {volume}");

@@ -44,7 +44,7 @@ fn running(world: &World, owner: NodeId, job: JobId) -> SortedSet<(NodeId, u32)>
 /// The reason given for each node in the last placement round that left a task pending.
 fn reasons(world: &World, owner: NodeId, job: JobId) -> Vec<String> {
     let (decision, waits) = world.job(owner, job).unwrap().waits.clone().unwrap();
-    assert!(waits.contains("port 8080"), "{waits}");
+    assert!(waits.starts_with("port 8080 free on one node"), "{waits}");
     let candidates = decision.candidates.iter();
     let reasons = candidates.filter_map(|candidate| match &candidate.verdict {
         Verdict::RuledOut(why) | Verdict::Refused(why) => Some(why.clone()),

@@ -355,3 +355,34 @@ fn volume_failover_is_safe_despite_faults() {
         play(seed, FaultProfile::Copied, None).unwrap();
     }
 }
+
+#[test]
+fn the_copy_of_another_volume_is_no_remedy_for_a_lost_home() {
+    let (mut world, nodes) = world(1, 3);
+    let (_, home) = start(&mut world, nodes[0], service(10 * SECOND, None));
+    let name = world.engine(home).unwrap().gossip().my_fixed().name.clone();
+    let uncopied = JobSpec {
+        name: "cache".into(),
+        volumes: vec!["cache".into()],
+        volume_copies: Default::default(),
+        constraints: vec![format!("name={name}").parse().unwrap()],
+        ..service(10 * SECOND, None)
+    };
+    world.submit(nodes[0], uncopied).unwrap();
+    world.run_for(10 * SECOND);
+    world.lose(home);
+    world.run_for(10 * SECOND);
+    let other = *nodes.iter().find(|node| **node != home).unwrap();
+    let remove = Command::RemoveNode {
+        node: home,
+        force: false,
+    };
+    let error = crate::common::ask(&mut world, other, remove)
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.contains("the only data of volume cache")
+            && error.contains("restore KEY --volume cache"),
+        "{error}"
+    );
+}

@@ -2,6 +2,7 @@
 
 use starling_placement::select::{Exclusion, Purpose};
 use starling_placement::{Answer, Candidate, Decision, Fit, FitScore, Miss, Need, Verdict};
+use starling_sorted::SortedSet;
 use starling_wire::{JobSpec, NodeId, Time};
 
 use super::round::Round;
@@ -62,6 +63,20 @@ pub(super) fn describe_missing_routes(spec: &JobSpec, ctx: &Ctx<'_>) -> String {
     }
 }
 
+/// Each port once, also if it is for both TCP and UDP.
+fn ports(spec: &JobSpec) -> Vec<String> {
+    let numbers: SortedSet<u16> = spec.reserved_ports().iter().map(|port| port.host).collect();
+    numbers
+        .iter()
+        .map(|number| format!("port {number}"))
+        .collect()
+}
+
+/// Describes the wait of a task that only its ports keep from every suitable node.
+pub(super) fn describe_ports(spec: &JobSpec) -> String {
+    format!("{} free on one node", ports(spec).join(" and "))
+}
+
 /// Describes the capacity that a task needs on one node.
 pub(super) fn describe_capacity(spec: &JobSpec) -> String {
     let need = &spec.need;
@@ -73,11 +88,7 @@ pub(super) fn describe_capacity(spec: &JobSpec) -> String {
     }
     let items = spec.sharing.resources.iter();
     words.extend(items.map(|(name, amount)| format!("{} {name}", f64::from(*amount) / 1e3)));
-    words.extend(
-        spec.reserved_ports()
-            .iter()
-            .map(|port| format!("port {}", port.host)),
-    );
+    words.extend(ports(spec));
     let mut words = format!("{} free on one node", words.join(" and "));
     for (rule, names) in [
         ("near", &spec.sharing.near),

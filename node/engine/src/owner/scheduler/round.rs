@@ -72,6 +72,17 @@ impl Round {
             .any(|(_, why)| matches!(why, Exclusion::Unfit(Miss::Port(_))))
     }
 
+    /// Whether a port is taken on each node that was considered.
+    fn lacks_only_ports(&self) -> bool {
+        let candidates = &self.plan.candidates;
+        let has_conflict = self.has_port_conflict() || !candidates.is_empty();
+        has_conflict
+            && self.plan.ruled_out.is_empty()
+            && candidates
+                .iter()
+                .all(|ranked| self.taken(&ranked.node) != 0)
+    }
+
     /// The conflicting port that a node reported, or 0.
     pub(super) fn taken(&self, node: &NodeId) -> u16 {
         self.answers.get(node).map_or(0, |(_, _, taken)| *taken)

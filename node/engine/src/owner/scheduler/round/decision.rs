@@ -136,6 +136,8 @@ impl Placer<'_> {
             "a node that its framework has not declined".to_owned()
         } else if round.plan.candidates.is_empty() && !round.has_port_conflict() {
             explain::describe_node(&job.spec, &round.excluded)
+        } else if round.lacks_only_ports() {
+            explain::describe_ports(&job.spec)
         } else if round.delayed_until.is_some() {
             explain::FASTER_NODE.to_owned()
         } else if round
