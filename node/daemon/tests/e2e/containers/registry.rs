@@ -371,11 +371,9 @@ async fn a_nearly_full_disk_evicts_only_fetched_images() {
     world.fleet.add().await.unwrap();
     world.formed(2).await;
     let images = || {
-        second
-            .docker(&["images", "--quiet"])
-            .unwrap()
-            .lines()
-            .count()
+        // The list has a line for each tag.
+        let ids = second.docker(&["images", "--quiet"]).unwrap();
+        std::collections::BTreeSet::from_iter(ids.lines()).len()
     };
     world
         .cli(
