@@ -374,6 +374,52 @@ async fn output_continues_after_a_restart_that_is_not_reported() {
     assert_eq!(output, "one\ntwo\nthree\n");
 }
 
+/// An attached stream ends in the same way at an outage as at the container's exit.
+#[tokio::test]
+async fn output_continues_after_an_outage_just_after_the_start() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (is_down, has_exited) = (AtomicBool::new(false), AtomicBool::new(false));
+    let mock = Mock::new(dir.path(), move |method, path| {
+        let now = |status, body: &str| (status, body.to_owned(), Duration::ZERO);
+        match (method, path.rsplit('/').next().unwrap_or_default()) {
+            ("GET", _) if ["/containers/json", "/networks"].contains(&path) => now(200, "[]"),
+            ("POST", "create") => now(201, r#"{"Id":"c","Warnings":[]}"#),
+            ("POST", "attach") => now(101, &stdout_frame("one\n")),
+            ("POST", "start") => {
+                is_down.store(true, Ordering::SeqCst);
+                now(204, "")
+            }
+            ("POST", "wait") => {
+                has_exited.store(true, Ordering::SeqCst);
+                now(200, r#"{"StatusCode":0}"#)
+            }
+            // The outage lasts until the worker has noticed it, and has the runtime checked.
+            ("GET", "json") if is_down.load(Ordering::SeqCst) => {
+                (500, "{}".to_owned(), Duration::ZERO)
+            }
+            ("GET", "_ping") => {
+                is_down.store(false, Ordering::SeqCst);
+                now(200, "OK")
+            }
+            ("GET", "json") if !has_exited.load(Ordering::SeqCst) => now(
+                200,
+                r#"{"Id":"c","State":{"Status":"running","Running":true}}"#,
+            ),
+            ("GET", "json") => now(
+                200,
+                r#"{"Id":"c","State":{"Status":"exited","Running":false,"ExitCode":0}}"#,
+            ),
+            ("GET", "events") => now(200, "{\"Action\":\"start\"}\n{\"Action\":\"die\"}\n"),
+            ("GET", "logs") => {
+                let lines = ["2023-11-14T22:13:19Z one\n", "2023-11-14T22:13:21Z two\n"];
+                now(200, &lines.map(stdout_frame).concat())
+            }
+            _ => now(200, "{}"),
+        }
+    });
+    assert_eq!(output_in(dir.path(), &mock).await, "one\ntwo\n");
+}
+
 /// No request fails, because the runtime crashes between two of them.
 #[tokio::test]
 async fn a_container_that_a_restarted_runtime_stops_is_lost() {

@@ -267,6 +267,10 @@ impl Worker {
     pub(super) async fn follow(&mut self, mut watched: bool) -> Outcome {
         let shared = Arc::clone(&self.shared);
         loop {
+            // An outage ends the attached stream as an exit does, so only the runtime's log is known to be complete.
+            if !watched || shared.client.borrow().is_none() {
+                self.output = None;
+            }
             let client = match self.client().await {
                 Ok(client) => client,
                 Err(outcome) => return outcome,
