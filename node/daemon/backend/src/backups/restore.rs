@@ -6,6 +6,7 @@ mod plan;
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use starling_api::{
@@ -25,14 +26,19 @@ use starling_secrets::SealingKey;
 use starling_sorted::SortedMap;
 use starling_spec::labels::{INGRESS, INGRESS_GRANT};
 use starling_wire::declared::{Name, RestoreState};
-use starling_wire::{Digest, JobId, JobSpec};
+use starling_wire::{Digest, JobId, JobSpec, NodeId};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::calls::feed;
 use super::progress::Progress;
 use crate::Cluster;
 use plan::Placement;
+
+/// Maximum wait for the news that a restored volume has a new home, and the interval between looks.
+const HOME_TIMEOUT: Duration = Duration::from_secs(10);
+const HOME_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 struct Restore {
     cluster: Cluster,
@@ -76,6 +82,23 @@ impl Cluster {
             home.map_or(0, |home| home.term)
         };
         self.local.read(term).await
+    }
+
+    /// Waits for the gossip that a node has become a volume's home, which begins a new term.
+    async fn await_home(&self, volume: &str, node: NodeId) -> Result<(), ApiError> {
+        let deadline = Instant::now() + HOME_TIMEOUT;
+        while Instant::now() < deadline {
+            let volume = volume.to_owned();
+            let is_home = move |engine: &Engine| {
+                let mut homes = engine.volumes();
+                homes.any(|home| home.volume == volume && home.node == Some(node))
+            };
+            if self.local.read(is_home).await? {
+                break;
+            }
+            sleep(HOME_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 }
 
@@ -358,6 +381,11 @@ impl Restore {
                 &self.progress,
             )
             .await?;
+        if placement.becomes_home {
+            self.cluster
+                .await_home(&volume.name, placement.node)
+                .await?;
+        }
         let term = self.cluster.term_of(&volume.name).await?;
         let change = |journal: &mut Journal| {
             if journal.restored.0 != self.manifest.id {
