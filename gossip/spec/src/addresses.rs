@@ -1,11 +1,11 @@
 //! The floating addresses of a job. They are stored as constraints, which every version forwards.
 
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr};
 
 pub use starling_placement::subnet::floating;
 use starling_placement::subnet::{self, ADDRESS_KEY};
 
-use crate::{JobSpec, Restart, SpecError};
+use crate::{JobSpec, Port, Restart, SpecError};
 
 /// Maximum number of floating addresses of a job or an ingress.
 pub const MAX_ADDRESSES: usize = 4;
@@ -14,6 +14,49 @@ impl JobSpec {
     /// The job's floating addresses.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.constraints.iter().filter_map(subnet::required)
+    }
+
+    /// The floating addresses to which an entry of [`JobSpec::ports`] belongs. Without any, it is a port of the node.
+    ///
+    /// A reservation can name only an IPv4 address, so a job that has none uses the ports of its node.
+    pub fn addresses_of_port(&self, port: &Port) -> Vec<IpAddr> {
+        if port.host == 0 || !self.addresses().any(|address| address.is_ipv4()) {
+            return Vec::new();
+        }
+        let is_named = |address: &IpAddr| port.address.is_none_or(|named| named == *address);
+        self.addresses().filter(is_named).collect()
+    }
+
+    /// Whether an entry of [`JobSpec::ports`] belongs to a floating address.
+    pub fn has_floating_ports(&self) -> bool {
+        let mut ports = self.ports().iter();
+        ports.any(|port| !self.addresses_of_port(port).is_empty())
+    }
+
+    /// An entry of [`JobSpec::ports`] as its node publishes it. A node gets a floating address only after its task is
+    /// ready, so the task has a dynamic port, to which the node maps the port of that address.
+    pub fn on_node(&self, port: Port) -> Port {
+        match self.addresses_of_port(&port).is_empty() {
+            true => port,
+            false => Port {
+                address: None,
+                host: 0,
+                ..port
+            },
+        }
+    }
+
+    /// An entry of [`JobSpec::ports`] as a task reserves it.
+    pub(crate) fn reservation(&self, port: Port) -> Port {
+        let mut addresses = self.addresses_of_port(&port).into_iter();
+        let floating: Option<Ipv4Addr> = addresses.find_map(|address| match address {
+            IpAddr::V4(address) => Some(address),
+            IpAddr::V6(_) => None,
+        });
+        Port {
+            address: floating.or(port.address),
+            ..port
+        }
     }
 
     pub(crate) fn check_addresses(&self) -> Result<(), SpecError> {
@@ -32,14 +75,14 @@ impl JobSpec {
                 .container
                 .as_ref()
                 .is_some_and(|it| !it.runtime.host_network);
-        let bound = self.ports().iter().filter_map(|port| port.address);
-        let is_bound = bound
-            .map(IpAddr::V4)
-            .any(|it| self.addresses().any(|own| own == it));
-        let has_port = self
+        let is_everywhere =
+            |port: &Port| port.host != 0 && port.address.is_none_or(|it| it.is_unspecified());
+        let has_port = self.has_floating_ports() || self.ports().iter().any(is_everywhere);
+        let is_own = |address: Ipv4Addr| self.addresses().any(|own| own == address);
+        let has_dynamic_port = self
             .ports()
             .iter()
-            .any(|it| it.host != 0 && it.address.is_none_or(|it| it.is_unspecified()));
+            .any(|port| port.host == 0 && port.address.is_some_and(is_own));
         match self.addresses().count() {
             0 => Ok(()),
             count if count > MAX_ADDRESSES => refuse(
@@ -54,9 +97,9 @@ impl JobSpec {
                 "traffic to a floating address cannot wake a service",
                 "omit `sleep_after`, or use `publish`",
             ),
-            _ if is_bound => refuse(
-                "a port cannot be bound to a floating address, which a node gets only after its task is ready",
-                "omit the address in `ports`",
+            _ if has_dynamic_port => refuse(
+                "a port of a floating address cannot be dynamic",
+                "specify its number in `ports`",
             ),
             _ if has_own_network && !has_port => refuse(
                 "no port of the task would be reachable at the address",

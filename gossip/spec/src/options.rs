@@ -200,7 +200,7 @@ impl Placeholder {
     }
 }
 
-/// Who may use a host path after it has been labelled for SELinux.
+/// The scope of the SELinux label that a bind mount gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Relabel {

@@ -30,13 +30,19 @@ impl JobSpec {
     /// A port of the job at which the ingress of a node with these labels listens.
     pub fn port_of_ingress(&self, labels: &BTreeMap<String, String>) -> Option<u16> {
         let listeners = labels.get(INGRESS_LISTENERS)?.split(',');
+        let is_floating = |port: &Port| {
+            let mut addresses = self.addresses();
+            port.address
+                .is_some_and(|reserved| addresses.any(|own| own == reserved))
+        };
         listeners.flat_map(str::parse).find_map(|at: SocketAddr| {
             // The address on which a process listens is unknown.
-            let (ports, address) = match at.ip() {
+            let (mut ports, address) = match at.ip() {
                 any if any.is_unspecified() => (self.reserved_ports(), None),
                 IpAddr::V4(address) => (self.fixed_ports(), Some(address)),
                 IpAddr::V6(_) => return None,
             };
+            ports.retain(|port| !is_floating(port));
             let own = Port {
                 address,
                 host: at.port(),
@@ -49,7 +55,7 @@ impl JobSpec {
     /// The entries of [`JobSpec::ports`] whose port on the node is not chosen by the node.
     fn fixed_ports(&self) -> Vec<Port> {
         let fixed = self.ports().iter().filter(|port| port.host != 0);
-        fixed.copied().collect()
+        fixed.map(|port| self.reservation(*port)).collect()
     }
 
     /// The ports that each task reserves on its node: [`JobSpec::ports`], and the ports of `expose`, `ready`, `health` and

@@ -1,6 +1,7 @@
 //! Both executors behind one handle, which routes each task to the right one. Virtual machines run in the runner, like
 //! processes.
 
+mod addresses;
 mod faults;
 mod isolation;
 
@@ -27,6 +28,7 @@ use tokio::sync::mpsc::error::TryRecvError;
 use crate::containers::{Containers, ContainersConfig};
 use crate::devices::Devices;
 use crate::error::CommandError;
+use crate::floating_ports::FloatingPorts;
 use crate::freeze::{FreezeError, Freezer, Frozen, Purpose};
 use crate::group::status::ProcessGroups;
 use crate::ports::DynamicPorts;
@@ -43,6 +45,7 @@ pub struct Executors {
     freezer: Freezer,
     devices: Arc<Devices>,
     ports: Arc<DynamicPorts>,
+    floating: Arc<FloatingPorts>,
     groups: Arc<ProcessGroups>,
 }
 
@@ -141,6 +144,7 @@ impl Executors {
         let mut running: SortedSet<Key> = running.map(|held| (held.task, held.epoch)).collect();
         running.extend(containers.running());
         let ports = Arc::new(DynamicPorts::open(&config.dir, &running));
+        let floating = FloatingPorts::open(&config.dir, &running);
         containers
             .isolated()
             .release(|key, _| !running.contains(key));
@@ -155,6 +159,7 @@ impl Executors {
             freezer,
             devices: Arc::default(),
             ports,
+            floating,
             groups: Arc::clone(&groups),
         };
         let events = ExecEvents {
@@ -381,6 +386,16 @@ impl Executors {
         Ok(supervised.map_err(|error| format!("cannot create the task's status file: {error}"))?)
     }
 
+    /// Removes the firewall rules and the dynamic ports of tasks that have exited or never started.
+    pub fn release_rules(&self, tasks: &[Key]) {
+        let isolated = self.containers.isolated();
+        isolated.release(|key, _| tasks.contains(key));
+        for key in tasks {
+            self.floating.release(*key);
+            self.ports.release(*key);
+        }
+    }
+
     /// The executor of a started placement.
     fn of(&self, key: Key) -> &dyn Executor {
         if self.containers.knows(key) {
@@ -450,6 +465,8 @@ impl Executor for Executors {
             let (isolated, pids) = (self.containers.isolated(), self.processes.task_pids());
             isolated.release(|key, is_process| is_process && pids.of(*key).is_none());
             isolated.clean_up().await;
+            let runs = |key: &Key| self.containers.may_run(*key) || pids.of(*key).is_some();
+            self.floating.clean_up(runs).await;
         })
     }
 }

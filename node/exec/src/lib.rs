@@ -5,6 +5,8 @@ mod containers;
 mod devices;
 mod error;
 mod executors;
+mod firewall;
+mod floating_ports;
 mod freeze;
 mod group;
 mod ports;

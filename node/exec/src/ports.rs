@@ -24,7 +24,7 @@ const PORTS: &str = "ports";
 
 /// The reason why a task gets no dynamic port.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AssignError {
+pub enum AssignError {
     #[error("no port from {} to {} is free on this node; stop other tasks, or specify a port", RANGE.start(), RANGE.end())]
     Exhausted,
     #[error("cannot save the task's dynamic port: {0}; check the data directory's disk")]
@@ -65,11 +65,7 @@ impl DynamicPorts {
     pub(crate) fn assign(&self, launch: &mut Launch) -> Result<(), AssignError> {
         let key = (launch.task, launch.epoch);
         let mut own = launch.isolation.has_dynamic_port.then(Port::default);
-        let ports = match (&mut launch.container, &mut launch.machine) {
-            (Some(container), _) => &mut container.ports[..],
-            (None, Some(machine)) => machine.ports_mut(),
-            (None, None) => own.as_mut_slice(),
-        };
+        let ports = launch.ports_mut().unwrap_or(own.as_mut_slice());
         if ports.iter().all(|port| port.host != 0) {
             return Ok(());
         }

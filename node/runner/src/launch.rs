@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use starling_wire::jobs::Progress;
 use starling_wire::local_data::{LocalData, LocalKind};
 use starling_wire::{
-    Container, ContainerRuntime, Epoch, Health, JobSpec, Outcome, Restart, Step, TaskId,
+    Container, ContainerRuntime, Epoch, Health, JobSpec, Outcome, Port, Restart, Step, TaskId,
 };
 
 use crate::isolation::Isolation;
@@ -213,6 +213,15 @@ impl Launch {
             steps: Vec::new(),
             note: Vec::new(),
             ..self.clone()
+        }
+    }
+
+    /// The published ports of a container or virtual machine, in the order of [`JobSpec::ports`].
+    pub fn ports_mut(&mut self) -> Option<&mut [Port]> {
+        match (&mut self.container, &mut self.machine) {
+            (Some(container), _) => Some(&mut container.ports),
+            (None, Some(machine)) => Some(machine.ports_mut()),
+            (None, None) => None,
         }
     }
 

@@ -32,6 +32,8 @@ pub struct Port {
     at: At,
     /// The port at the container's own address, if `at` is forwarded to it.
     forwarded: Option<u16>,
+    /// The port of a floating address. A task that 0.4.0 started has it on its node, and no dynamic one. Remove in 0.6.0.
+    floating: Option<u16>,
     transport: Transport,
     /// Whether connections start with a PROXY protocol header.
     proxy_protocol: bool,
@@ -56,7 +58,8 @@ impl Port {
         let container = spec.container.as_deref();
         let is_isolated = container.is_some_and(|container| !container.runtime.host_network);
         let is_isolated = is_isolated || spec.vm.is_some();
-        let at = match mapping {
+        let floating = mapping.filter(|it| !spec.addresses_of_port(it).is_empty());
+        let at = match mapping.map(|it| spec.on_node(*it)) {
             Some(mapping) => {
                 let address = mapping.address.filter(|address| !address.is_unspecified());
                 let address = address.unwrap_or(Ipv4Addr::LOCALHOST);
@@ -75,6 +78,7 @@ impl Port {
         Self {
             at,
             forwarded,
+            floating: floating.map(|it| it.host),
             transport,
             proxy_protocol,
         }
@@ -98,6 +102,7 @@ impl Port {
         Self {
             at: At::Inside(port),
             forwarded: None,
+            floating: None,
             transport: Transport::Tcp,
             proxy_protocol,
         }
@@ -160,7 +165,9 @@ impl Port {
         match self.at {
             At::Node(at) => Ok(at),
             At::Dynamic(address, inside, transport) => {
-                let port = network.dynamic_port(key, inside, transport);
+                let port = network
+                    .dynamic_port(key, inside, transport)
+                    .or(self.floating);
                 Ok((address, port.ok_or(PortError::NotAssigned)?).into())
             }
             At::Inside(port) => {
@@ -191,6 +198,7 @@ pub fn from_outside(spec: &JobSpec, port: u16) -> Option<SocketAddr> {
     let mut mapping = spec.ports().iter();
     let mapping =
         mapping.find(|mapping| mapping.inside == port && mapping.transport == Transport::Tcp);
+    let mapping = mapping.map(|it| spec.on_node(*it));
     let at = match (mapping, Port::of(spec, port, Transport::Tcp).at) {
         (Some(mapping), _) => (
             mapping.address.unwrap_or(Ipv4Addr::UNSPECIFIED),

@@ -160,7 +160,7 @@ impl Site {
     }
 
     /// Runs a script as root on a machine.
-    async fn on(&self, at: usize, script: &str) -> CommandResult {
+    pub(crate) async fn on(&self, at: usize, script: &str) -> CommandResult {
         let network = format!("--net={}", self.wires.file(at).display());
         program(
             "nsenter",
@@ -185,7 +185,7 @@ impl Site {
         count
     }
 
-    async fn has_table(&self) -> bool {
+    pub(crate) async fn has_table(&self) -> bool {
         self.on(0, "nft list tables")
             .await
             .ok()

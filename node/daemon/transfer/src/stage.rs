@@ -119,10 +119,10 @@ impl Stage {
         Ok((Self { shared }, receiver))
     }
 
-    /// Whether a job's tasks need staging: the job has a task directory, items or secrets, or this node lacks a file of
-    /// its virtual machine.
+    /// Whether a job's tasks need staging: the job has a task directory, items, secrets or ports of a floating
+    /// address, or this node lacks a file of its virtual machine.
     pub fn is_for(spec: &JobSpec) -> bool {
-        has_content(spec) || !spec.secrets.is_empty()
+        has_content(spec) || !spec.secrets.is_empty() || spec.has_floating_ports()
     }
 
     /// Stages an allocation and starts it. Repeated calls are ignored.
@@ -199,7 +199,7 @@ impl Stage {
             .for_each(|key| self.shared.secrets.unstage(*key));
         let is_prepared = |key: &Key| !matches!(states.get(key), Some(StageState::Preparing(..)));
         let ended: Vec<Key> = keys.iter().copied().filter(is_prepared).collect();
-        self.shared.executor.release_isolation(&ended);
+        self.shared.executor.release_rules(&ended);
         keys.retain(|key| match states.get(key) {
             None => true,
             Some(StageState::Preparing(..)) => false,
@@ -299,6 +299,12 @@ impl Shared {
         if prepared.is_ok() && !spec.secrets.is_empty() {
             let staged = until_stopped(&stop, self.stage_secrets(&mut launch, spec)).await;
             prepared = staged.and(prepared);
+        }
+        if prepared.is_ok() {
+            let mapped = self.executor.map_floating_ports(&mut launch, spec).await;
+            let mapped =
+                mapped.map_err(|error| format!("cannot publish the ports of its address: {error}"));
+            prepared = mapped.and(prepared);
         }
         if prepared.is_ok() {
             scratch::skip_done_steps(&mut launch, &self.path(key));

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use starling_runner::launch::Launch;
-use starling_runner::runner::Key;
 
 use super::Executors;
 use crate::containers::isolated;
@@ -26,7 +25,7 @@ impl Executors {
     }
 
     /// Prepares a launch if its project is isolated. Without that, its start fails. Whatever the result, the task must
-    /// later be passed to [`Self::release_isolation`].
+    /// later be passed to [`Self::release_rules`].
     pub async fn isolate(&self, launch: &mut Launch) -> Result<(), IsolationError> {
         let Some(project) = launch.isolation.project.as_deref().cloned() else {
             return Ok(());
@@ -41,19 +40,7 @@ impl Executors {
         }
         let assigned = self.ports.assign(launch);
         assigned.map_err(|error| IsolationError::Port(error.to_string()))?;
-        let admitted = self.containers.isolated().admit(launch, project).await;
-        admitted.inspect_err(|_| self.ports.release((launch.task, launch.epoch)))
-    }
-
-    /// Removes the rules of tasks that have exited or never started.
-    pub fn release_isolation(&self, tasks: &[Key]) {
-        for key in self
-            .containers
-            .isolated()
-            .release(|key, _| tasks.contains(key))
-        {
-            self.ports.release(key);
-        }
+        self.containers.isolated().admit(launch, project).await
     }
 
     /// Refuses a launch of an isolated project that has not been prepared.

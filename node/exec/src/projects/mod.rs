@@ -30,6 +30,7 @@ use starling_wire::{Port, Transport};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
+use crate::firewall::Table;
 use rules::Access;
 pub(crate) use slice::Slice;
 pub use support::IsolationSupport;
@@ -123,10 +124,9 @@ impl State {
 }
 
 /// The settings that the kernel has received from this daemon.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Applied {
-    /// The last script, and the listing of the table after it.
-    table: Option<(String, String)>,
+    table: Table,
     /// When the state was read for the last successful check of the table.
     checked: Option<Instant>,
     /// The known slices. Those of an earlier daemon have no limits yet.
@@ -161,8 +161,10 @@ impl IsolatedTasks {
             .filter_map(|task| Some((task.slice.clone()?, None)));
         Self {
             applied: Applied {
+                table: Table::new(format!("starling_{tag}"), dir.join(TABLE_MARK)),
+                checked: None,
                 slices: slices.collect(),
-                ..Applied::default()
+                processes: SortedMap::new(),
             }
             .into(),
             state: State {
@@ -236,11 +238,7 @@ impl IsolatedTasks {
         launch: &mut Launch,
         project: Project,
     ) -> Result<(), IsolationError> {
-        let ports = match (&mut launch.container, &mut launch.machine) {
-            (Some(container), _) => container.ports.clone(),
-            (None, Some(machine)) => machine.ports_mut().to_vec(),
-            (None, None) => Vec::new(),
-        };
+        let ports = launch.ports_mut().unwrap_or_default().to_vec();
         let task = Task {
             user: project.user,
             is_process: launch.container.is_none(),
@@ -402,35 +400,8 @@ impl IsolatedTasks {
             return Ok(());
         }
         let (started, projects) = (Instant::now(), self.access().await);
-        let mark = self.dir.join(TABLE_MARK);
-        if projects.is_empty() && !mark.exists() {
-            return Ok(());
-        }
-        let table = format!("starling_{}", self.tag);
-        let script = rules::script(&table, &projects, self.api.get().copied());
-        let list = ["list", "table", "inet", &table];
-        if let Some((_, listing)) = applied.table.as_ref().filter(|it| it.0 == script) {
-            if programs::run("nft", &list, "")
-                .await
-                .is_ok_and(|now| now == *listing)
-            {
-                applied.checked = Some(started);
-                return Ok(());
-            }
-            tracing::warn!(
-                table,
-                "another program changed the firewall rules of isolated projects; restoring them"
-            );
-        }
-        applied.table = None;
-        if !mark.exists() {
-            fs::write(&mark, "").map_err(IsolationError::Save)?;
-        }
-        programs::run("nft", &["-f", "-"], &script).await?;
-        if projects.is_empty() {
-            return fs::remove_file(mark).map_err(IsolationError::Save);
-        }
-        applied.table = Some((script, programs::run("nft", &list, "").await?));
+        let chains = rules::chains(&projects, self.api.get().copied());
+        applied.table.apply(chains).await?;
         applied.checked = Some(started);
         Ok(())
     }

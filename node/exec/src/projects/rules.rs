@@ -37,15 +37,10 @@ pub(super) struct Access {
     pub(super) private: SortedSet<(Transport, SocketAddr)>,
 }
 
-/// A script that replaces the table in one transaction. Without projects, it removes the table.
-pub(super) fn script(
-    table: &str,
-    projects: &SortedMap<u32, Access>,
-    api: Option<SocketAddr>,
-) -> String {
-    let removal = format!("table inet {table}\ndelete table inet {table}\n");
+/// The chains of the table, or nothing without projects.
+pub(super) fn chains(projects: &SortedMap<u32, Access>, api: Option<SocketAddr>) -> String {
     if projects.is_empty() {
-        return removal;
+        return String::new();
     }
     let mut chains = Chains::new();
     if projects.values().any(|access| access.has_processes) {
@@ -64,10 +59,7 @@ pub(super) fn script(
     }
     let chains = chains.0.iter();
     let chains = chains.map(|(name, rules)| format!("chain {name} {{\n{}\n}}\n", rules.join("\n")));
-    format!(
-        "{removal}table inet {table} {{\n{}}}\n",
-        chains.collect::<String>()
-    )
+    chains.collect()
 }
 
 /// The rules of each chain.

@@ -52,11 +52,8 @@ async fn probe_common() -> Result<(), IsolationError> {
         bridges: ["bridge".to_owned()].into(),
         ..Access::default()
     };
-    let script = rules::script(
-        "starling",
-        &SortedMap::from([(PROJECT_USERS.start, access)]),
-        None,
-    );
+    let chains = rules::chains(&SortedMap::from([(PROJECT_USERS.start, access)]), None);
+    let script = crate::firewall::script("starling", &chains);
     programs::run("nft", &["--check", "-f", "-"], &script)
         .await
         .map(drop)

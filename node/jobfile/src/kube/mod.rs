@@ -272,6 +272,7 @@ fn read<'a>(objects: &'a Objects<'a>, before: Option<&Before>) -> (DesiredJobs, 
             _ => {}
         }
     }
+    pods.iter_mut().for_each(services::keep_node_ports);
     for object in objects.of("Ingress IngressRoute") {
         ingress::certificates(objects, object, &mut desired);
     }

@@ -58,6 +58,8 @@ pub(super) struct Pod<'a> {
     pub(super) subdomain: Option<&'a str>,
     /// The ports to which Services lead.
     pub(super) served_ports: SortedSet<u16>,
+    /// The entries of the job's `ports` that are the `port` of a `LoadBalancer`.
+    pub(super) balanced_ports: Vec<String>,
 }
 
 /// An entry of a container's `ports`.
@@ -201,6 +203,7 @@ impl<'a> Template<'a> {
         self.share(&mut job, &volumes);
         Pod {
             served_ports: SortedSet::new(),
+            balanced_ports: Vec::new(),
             subdomain: spec.get("subdomain").text(),
             template: self,
             job,

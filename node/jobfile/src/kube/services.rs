@@ -1,6 +1,7 @@
 //! Services, which become names and ports of the jobs that they select.
 
 use starling_api::{JobRequest, RestartPolicy};
+use starling_spec::Port;
 use starling_spec::addresses::{MAX_ADDRESSES, floating};
 use starling_spec::runtime::{PORT_MARK, UNREADY_MARK, is_host};
 
@@ -199,6 +200,10 @@ pub(super) fn apply(objects: &Objects<'_>, service: &Object<'_>, pods: &mut [Pod
                 continue;
             };
             pods[*at].served_ports.insert(inside);
+            if kind == "LoadBalancer" {
+                let entry = format!("{number}:{inside}{protocol}");
+                pods[*at].balanced_ports.push(entry);
+            }
             let job = &mut pods[*at].job;
             let Some(aliases) = job.networks.get_mut(NETWORK) else {
                 spec.warn("a pod with `hostNetwork` has no Service name, and listens on its own ports at its node's address");
@@ -276,6 +281,19 @@ fn float(field: Field<'_>, text: &str, kind: &str, selected: &[usize], pods: &mu
         _ => "the Service does not select exactly one job",
     };
     field.warn(format!("`{}` has no effect, because {cause}", field.key));
+}
+
+/// Keeps each `hostPort` and `nodePort` on all addresses of the node. It would otherwise belong to the pod's floating address.
+pub(super) fn keep_node_ports(pod: &mut Pod<'_>) {
+    if pod.job.addresses().next().is_none() {
+        return;
+    }
+    for entry in &mut pod.job.ports {
+        let is_fixed = |port: Port| port.address.is_none() && port.host != 0;
+        if entry.parse().is_ok_and(is_fixed) && !pod.balanced_ports.contains(entry) {
+            entry.insert_str(0, "0.0.0.0:");
+        }
+    }
 }
 
 /// Publishes a port of a job at ports of its nodes.

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use starling_engine::{Command, Target};
+use starling_placement::subnet::{self, SUBNETS_LABEL};
 use starling_placement::{Resources, Verdict};
 use starling_sim::sim::World;
 use starling_sorted::SortedSet;
-use starling_wire::{Container, JobId, JobSpec, NodeId, TaskId};
+use starling_wire::labels::INGRESS_LISTENERS;
+use starling_wire::{Container, JobId, JobSpec, NodeId, Restart, TaskId};
 
 use crate::common::with_containers;
 
@@ -128,10 +130,9 @@ fn a_task_avoids_the_nodes_whose_ingress_has_its_port() {
     let (mut world, nodes) = with_containers(1, 4);
     let add_ingress = |world: &mut World, node: NodeId| {
         let mut fixed = world.engine(node).unwrap().gossip().my_fixed().clone();
-        fixed.labels.insert(
-            starling_wire::labels::INGRESS_LISTENERS.into(),
-            "[::]:80,0.0.0.0:443".into(),
-        );
+        fixed
+            .labels
+            .insert(INGRESS_LISTENERS.into(), "[::]:80,0.0.0.0:443".into());
         world.input(node, starling_engine::Input::Fixed(fixed));
         world.run_for(5 * SECOND);
     };
@@ -147,4 +148,37 @@ fn a_task_avoids_the_nodes_whose_ingress_has_its_port() {
     add_ingress(&mut world, nodes[3]);
     assert!(world.submit(nodes[0], web(1, "443:8443")).is_err());
     assert!(world.submit(nodes[0], web(1, "443:8443/udp")).is_ok());
+}
+
+#[test]
+fn each_floating_address_has_its_own_ports_also_beside_the_ingress() {
+    let (mut world, nodes) = with_containers(1, 1);
+    let node = nodes[0];
+    let mut fixed = world.engine(node).unwrap().gossip().my_fixed().clone();
+    let labels = [
+        (INGRESS_LISTENERS, "[::]:80"),
+        (SUBNETS_LABEL, "192.0.2.0/24"),
+    ];
+    fixed
+        .labels
+        .extend(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    world.input(node, starling_engine::Input::Fixed(fixed));
+    let service = |address: &str, port: &str| JobSpec {
+        name: format!("at-{address}"),
+        restart: Restart::Always,
+        constraints: vec![subnet::constraint(address.parse().unwrap())],
+        ..web(2, port)
+    };
+    let services = [
+        service("192.0.2.60", "80:8080"),
+        service("192.0.2.61", "80:8080"),
+        service("192.0.2.62", "192.0.2.62:80:8080"),
+    ];
+    let jobs = services.map(|spec| world.submit(node, spec).unwrap());
+    world.run_for(20 * SECOND);
+    for job in jobs {
+        assert_eq!(running(&world, node, job).len(), 1, "one replica per node");
+    }
+    let on_node = service("192.0.2.63", "0.0.0.0:80:8080");
+    assert!(world.submit(node, on_node).is_err());
 }

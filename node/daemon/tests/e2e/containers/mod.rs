@@ -10,6 +10,7 @@ mod deployers;
 mod differential;
 mod external_client;
 mod files;
+mod floating_ports;
 mod groups;
 mod health_checks;
 mod image_transfer;

@@ -80,6 +80,19 @@ fn the_address_annotations_of_load_balancers_give_floating_addresses() {
 }
 
 #[test]
+fn only_the_port_of_a_load_balancer_belongs_to_its_address() {
+    let pod =
+        "containers: [{name: main, image: app, ports: [{containerPort: 90, hostPort: 9090}]}]";
+    let service = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\n\
+        spec: {type: LoadBalancer, loadBalancerIP: 192.168.1.60, selector: {app: web}, ports: [{port: 80, nodePort: 30080}]}";
+    let documents = [workload("Deployment", "web", "", pod), service.to_owned()];
+    assert_eq!(
+        read(&documents, None).unwrap().jobs[0].job.ports,
+        ["0.0.0.0:9090:90", "80:80", "0.0.0.0:30080:80"]
+    );
+}
+
+#[test]
 fn a_claim_of_a_daemon_set_has_a_warning() {
     let pod = "containers: [{name: main, image: app, volumeMounts: [{name: data, mountPath: /data}]}], \
                volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]";
