@@ -51,7 +51,7 @@ impl Directory {
                 .err()?;
             Some((
                 key.0.job,
-                format!("{text}: {cause}; check the published port"),
+                format!("{text}: {cause}; `starling logs` shows whether it is starting or failing, and otherwise the published port is wrong"),
             ))
         });
         join_all(probes).await.into_iter().flatten().collect()

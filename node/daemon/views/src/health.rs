@@ -255,7 +255,7 @@ impl<'a> Tasks<'a> {
     /// Whether a missing replica was rescheduled, so that its clients notice the time that it takes to start.
     fn has_lost_replica(self) -> bool {
         // A new acting owner knows of earlier moves before the hosts have reported.
-        let has_moved = |(_, task): (_, &Task)| task.moves > 0 && task.epoch > 0;
+        let has_moved = |(_, task): (_, &Task)| task.was_displaced() && task.epoch > 0;
         !self.job.spec.sizing.may_sleep() && self.missing().any(has_moved)
     }
 

@@ -241,6 +241,11 @@ impl Task {
             .saturating_sub(self.status.retries.clean_exits)
     }
 
+    /// Whether it has lost a placement, apart from those on which it could not start.
+    pub const fn was_displaced(&self) -> bool {
+        self.moves > self.status.retries.not_started
+    }
+
     /// Number of consecutive short attempts.
     pub(crate) const fn short_runs(&self) -> u32 {
         self.status.retries.short_runs

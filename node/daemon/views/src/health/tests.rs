@@ -51,6 +51,29 @@ fn an_owner_that_does_not_act_reports_no_outage() {
 }
 
 #[test]
+fn a_new_service_that_one_node_could_not_start_is_still_starting() {
+    let (mut world, nodes, _) = running_solo();
+    let mut spec = JobSpec {
+        name: "dns".into(),
+        count: 2,
+        partition: Partition::Keep,
+        ..solo()
+    };
+    spec.ready = Some(Box::new(Readiness {
+        command: ["never", "0"].map(Into::into).into(),
+        interval_ms: 1_000,
+        timeout_ms: 1_000,
+        ..Readiness::default()
+    }));
+    world.machines.get_mut(&nodes[1]).unwrap().cannot_start = Some("port in use".into());
+    let id = world.submit(nodes[0], spec).unwrap();
+    world.run_for(5 * SECOND);
+    let tasks = &world.job(nodes[0], id).unwrap().tasks;
+    assert!(tasks.iter().any(|task| task.moves > 0));
+    assert_eq!(condition(&world, nodes[0], id), JobCondition::Starting);
+}
+
+#[test]
 fn an_update_whose_only_task_stays_unready_is_down() {
     let (mut world, nodes, old) = running_solo();
     let mut spec = JobSpec {

@@ -250,6 +250,12 @@ impl Host {
                 last
             }
         };
+        // The last part of a disk matters more than its share of the whole.
+        let (disk, last_disk) = (exact.free.disk, last.free.disk);
+        let free_disk = match disk.max(last_disk) > 2 * disk.min(last_disk) + DISK_STEP {
+            true => disk,
+            false => sticky(disk, last_disk, capacity.disk),
+        };
         let pressure = |exact: u8, last: u8| {
             if exact.abs_diff(last) > PRESSURE_STEP {
                 exact
@@ -262,7 +268,7 @@ impl Host {
             free: Resources {
                 cpu: exact.free.cpu,
                 memory: sticky(exact.free.memory, last.free.memory, capacity.memory),
-                disk: sticky(exact.free.disk, last.free.disk, capacity.disk),
+                disk: free_disk,
             },
             idle_cpu: if exact.idle_cpu.abs_diff(last.idle_cpu) > capacity.cpu / IDLE_STEPS {
                 exact.idle_cpu
@@ -283,7 +289,9 @@ impl Host {
 
 /// Free memory and disk are published when they have changed by more than one part in this.
 const STEPS: u64 = 32;
-/// The same threshold for idle CPU, which fluctuates more.
+/// Free disk is also published when it has halved or doubled, and changed by more than this many bytes besides.
+const DISK_STEP: u64 = 1 << 20;
+/// The threshold like [`STEPS`] for idle CPU, which fluctuates more.
 const IDLE_STEPS: u32 = 8;
 /// The threshold for pressure, in 1/255.
 const PRESSURE_STEP: u8 = 32;
@@ -294,6 +302,23 @@ mod tests {
 
     use super::*;
     use crate::input::HostSample;
+
+    #[test]
+    fn a_disk_that_fills_is_published_as_full() {
+        let capacity = Resources {
+            disk: 100 << 30,
+            ..Resources::default()
+        };
+        let mut host = Host::default();
+        for disk_free in [50 << 30, 95 << 20, 0, 200 << 20] {
+            let sample = HostSample {
+                disk_free,
+                ..HostSample::default()
+            };
+            host.sample(sample, false, Time::ZERO);
+            assert_eq!(host.rough_load(&capacity, 0).free.disk, disk_free);
+        }
+    }
 
     #[test]
     fn small_changes_in_measurements_are_not_published() {

@@ -201,7 +201,11 @@ impl Volumes {
             self.local.hands_over && group.is_movable && nodes::homes(group, gossip).is_empty();
         let has_target = !nodes::holders_of_last_resort(group.need(), gossip).is_empty();
         let none = "no other node is reachable, can store a copy and meets the job's constraints";
-        let error = self.members(group).find_map(|v| v.error.clone());
+        // A full disk fails the copies of a running task, which need temporary files, but not always the final one.
+        let awaits_final_copy =
+            |volume: &LocalVolume| self.local.hands_over && group.is_movable && volume.in_use;
+        let failed = self.members(group).filter(|it| !awaits_final_copy(it));
+        let error = failed.filter_map(|volume| volume.error.clone()).next();
         let name = &group.volumes[0];
         let confirmations = self.quorum.confirmations.get(name);
         let unconfirmed = confirmations.filter(|it| it.awaits_holders).map(|_| {
