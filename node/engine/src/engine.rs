@@ -586,7 +586,9 @@ impl Engine {
         if !self.host.is_leaving() {
             return;
         }
-        let is_copied = !self.final_copies_pending(now) && !self.volumes.local.is_clearing();
+        let is_copied = !self.final_copies_pending(now)
+            && !self.volumes.handovers_pending(&self.gossip, now)
+            && !self.volumes.local.is_clearing();
         let is_relieved = !self.addresses.awaits_successor();
         let (owner, host, ctx) = self.split(now, fx);
         let is_synced = owner.is_synced(&ctx);

@@ -120,6 +120,7 @@ impl Engine {
             }
             Command::Leave => {
                 host.leave(&mut ctx);
+                self.volume_manager(now, fx).begin_shutdown();
                 Ok(Reply::Done)
             }
             Command::ImportClasses(cells) => {

@@ -9,7 +9,7 @@ use starling_wire::{Epoch, TaskId, Time};
 
 use evacuation::Evacuation;
 
-/// Additional time for the final copies of volumes, after the last task has ended.
+/// Additional time for the final copies of volumes and their handovers, after the last task has ended.
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A shutdown in progress.

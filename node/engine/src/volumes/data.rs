@@ -63,6 +63,13 @@ pub(crate) struct Record {
     /// The data has more writes outside the copies than the policy allows.
     #[serde(rename = "v", skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_diverged: bool,
+    /// The node to which the volume is being handed over. It may become the home while this daemon is down.
+    #[serde(rename = "h", skip_serializing_if = "Option::is_none")]
+    pub(crate) heir: Option<NodeId>,
+    /// The volume was handed over for a shutdown. A leftover from each reboot would fill the disks, so the old data is
+    /// deleted once the new home has a copy.
+    #[serde(rename = "r", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_redundant: bool,
 }
 
 /// The result of the last successful check.
@@ -169,6 +176,8 @@ pub(crate) struct LocalVolume {
     /// A copy is due, whatever the age of the newest one.
     pub(crate) is_urgent: bool,
     pub(crate) is_overdue: bool,
+    /// The node is shutting down, and the volume's tasks are to continue on another one.
+    pub(crate) moves_at_shutdown: bool,
     /// The last failure, until the operation succeeds.
     pub(crate) error: Option<String>,
     /// Earliest time to retry that operation.
@@ -294,6 +303,7 @@ impl LocalVolume {
             self.record.is_unborn,
         ) = (false, false, false, false);
         (self.is_outdated, self.was_written) = (false, false);
+        (self.record.heir, self.record.is_redundant) = (None, false);
         self.record.taken.get_or_insert_default();
         self.failed_holders.clear();
         (self.record.written, self.record.copied) = (date, None);

@@ -4,9 +4,10 @@ mod age;
 mod checks;
 mod copies;
 mod forks;
+mod handovers;
 mod leases;
 mod local_data;
-mod moves;
+mod lost_homes;
 mod panel;
 mod promotion;
 #[cfg(test)]
@@ -26,7 +27,7 @@ use super::Volumes;
 use super::data::LocalVolume;
 use super::groups::Usage;
 use crate::context::Ctx;
-use crate::effect::{CommandError, Event, EventKind, Reply};
+use crate::effect::{CommandError, Effect, Event, EventKind, Reply};
 use crate::host::{Host, VolumeUsers};
 use crate::input::VolumeEvent;
 use crate::job::Job;
@@ -68,6 +69,13 @@ impl Manager<'_> {
             .update(name, &mut self.ctx.fx.saves, change)
     }
 
+    /// Delays the messages among the effects from `first` on, until the saves of this input are durable.
+    fn send_after_saves(&mut self, first: usize) {
+        let fx = &mut *self.ctx.fx;
+        let is_message = |effect: &mut Effect| matches!(effect, Effect::Send { .. });
+        fx.after.extend(fx.now.extract_if(first.., is_message));
+    }
+
     /// Publishes an event about a volume. It is logged as a warning, because each of them concerns the safety of data.
     fn report(&mut self, kind: EventKind, node: NodeId, detail: String) {
         tracing::warn!("{detail}");
@@ -85,6 +93,7 @@ impl Manager<'_> {
         self.volumes.restore(homes);
         self.volumes.copies.restore(copies);
         self.adopt_unrecorded_volumes();
+        self.resume_handovers();
         self.compare_with_copies();
         // These tasks kept running or exited while the daemon was down.
         let survivors = self.host.specs_of_surviving_tasks();

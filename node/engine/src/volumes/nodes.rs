@@ -1,7 +1,7 @@
 //! Chooses the holders of copies and the next home of a volume through [`select`].
 
 use starling_gossip::{Gossip, Member, MemberState, is_metered};
-use starling_placement::select::{Exclusion, Purpose, Standing, select};
+use starling_placement::select::{Exclusion, Purpose, Standing, is_free, select};
 use starling_placement::{MeasuredFit, Need, site};
 use starling_sorted::SortedMap;
 use starling_wire::{JobSpec, NodeId, Time, VolumeHome};
@@ -83,6 +83,17 @@ pub(crate) fn homes(group: &Group, gossip: &Gossip) -> Vec<NodeId> {
     let peers = peers(gossip).filter(|it| group.is_allowed_on(it, gossip));
     let tiers = tiers(Purpose::Home, group.need(), peers, |_| true, gossip);
     tiers.into_iter().next().unwrap_or_default()
+}
+
+/// Those of the [`homes`] at which a group's jobs are better off than waiting for this node to return.
+pub(crate) fn homes_during_reboot(group: &Group, gossip: &Gossip) -> Vec<NodeId> {
+    let has_room = |node: &NodeId| {
+        let known = gossip.member(node).and_then(as_cached_node);
+        known.is_some_and(|known| is_free(&group.need(), &known))
+    };
+    let mut homes = homes(group, gossip);
+    homes.retain(|node| has_room(node) && !gossip.is_remote(node));
+    homes
 }
 
 impl Volumes {

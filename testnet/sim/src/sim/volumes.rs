@@ -32,6 +32,8 @@ pub struct Volumes {
     pub copies: SortedMap<Digest, VolumeDir>,
     /// Whether the copies that this machine sends fail.
     pub fails_copies: bool,
+    /// An additional time for each unpacking on this machine, as for a large volume.
+    pub unpack_delay: Duration,
     /// The volumes that a stopped container of another tool mounts. They cannot be set aside or replaced.
     pub mounted: BTreeSet<String>,
     /// Whether the time to unpack a copy follows from its size. Otherwise it is random.

@@ -31,6 +31,7 @@ mod plans;
 mod ports;
 mod prerequisites;
 mod probing;
+mod reboots;
 mod reconcile;
 mod removals;
 mod runs;

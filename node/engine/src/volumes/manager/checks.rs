@@ -8,6 +8,7 @@ use starling_wire::local_data::{is_anonymous, is_host_path};
 use starling_wire::update::Order;
 use starling_wire::{JobId, JobSpec, Time, VolumeHome};
 
+use super::handovers::Disposal;
 use super::{Manager, POLL_INTERVAL, RETRY_DELAY};
 use crate::effect::{CommandError, Effect, Effects, EventKind, Reply, VolumeEffect};
 use crate::host::VolumeUsers;
@@ -93,6 +94,7 @@ impl Manager<'_> {
                 && home.node.is_some()
                 && self.volumes.copies.origin(home).is_none();
             let is_dispensable = self.volumes.is_dispensable(&home.volume);
+            let origin = self.volumes.copies.origin(home).map(|copy| copy.taken);
             self.update(&home.volume, |volume| {
                 volume.source = None;
                 let term = is_home.then_some(home.term);
@@ -107,6 +109,8 @@ impl Manager<'_> {
                     ) = (is_reported, is_copied, false);
                     return;
                 }
+                volume.record.is_redundant &= volume.record.heir.take() == home.node
+                    && volume.record.copied.is_some_and(|at| origin >= Some(at));
                 let is_writing =
                     volume.in_use && date.since(volume.record.written) >= CHECK_INTERVAL;
                 let has_exited_uncopied = !volume.record.has_deadline
@@ -175,7 +179,9 @@ impl Manager<'_> {
                 }
                 continue;
             }
-            let lost = self.volumes.lost_with_namesake(&spec, self.gossip);
+            let lost = self
+                .volumes
+                .lost_with_namesake(&spec, self.gossip);
             let mut gate = lost.map_or(Gate::Open, Gate::Refuse);
             for name in &self.kept_by(&spec) {
                 let next = self.gate(name, (&spec, since), users);
@@ -276,7 +282,7 @@ impl Manager<'_> {
         for name in names {
             let is_changing = self.volumes.is_reserved_volume(&name, now)
                 || self.volumes.copies.promotion(&name).is_some();
-            let aside = self.volumes.aside_name(&name);
+            let disposal = self.disposal(&name);
             // The check of a capture must not overtake a new stamp.
             let is_capturing = self
                 .volumes
@@ -308,12 +314,16 @@ impl Manager<'_> {
                 let error = "its old data is in a container runtime that is not responding";
                 volume.error = Some(error.to_owned());
             } else if !in_use && volume.retry <= now && !self.host.is_leaving() {
+                let aside = match disposal {
+                    Disposal::Wait => continue,
+                    Disposal::Delete => None,
+                    Disposal::SetAside(name) => Some(name),
+                };
                 // A node that leaves does this after its next start, so that it is not interrupted.
                 volume.is_clearing = true;
                 if volume.record.has_diverged {
                     self.mark_diverged(&name);
                 }
-                let aside = Some(aside);
                 let clear = VolumeEffect::Clear {
                     volume: name,
                     aside,

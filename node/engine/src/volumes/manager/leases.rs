@@ -55,11 +55,7 @@ impl Manager<'_> {
         let (before, first) = (unborn(self), self.ctx.fx.now.len());
         self.confirm_volumes(users);
         if unborn(self) > before {
-            let fx = &mut *self.ctx.fx;
-            fx.after.extend(
-                fx.now
-                    .extract_if(first.., |it| matches!(it, Effect::Send { .. })),
-            );
+            self.send_after_saves(first);
         }
     }
 

@@ -242,6 +242,7 @@ impl World {
         } else {
             Duration::from_millis(self.rng.random_range(UNPACK_DELAY_MS))
         };
+        let takes = takes + self.machines.at(at).volumes.unpack_delay;
         let fetch = |copy: &Unpack| self.find_content(at, copy.parts.first()?.content);
         let dirs: Option<Vec<VolumeDir>> = copies.iter().map(fetch).collect();
         let mounted = &self.machines.at(at).volumes.mounted;
