@@ -22,6 +22,17 @@ pub enum Operator {
     In,
 }
 
+/// Label for a node's name.
+pub const NAME_LABEL: &str = "name";
+/// Label with the names of the nodes that a node has replaced, separated by `+`. A constraint on the name accepts these too.
+pub const REPLACES_LABEL: &str = "replaces";
+
+/// The names of the nodes that a node with these labels has replaced.
+pub fn replaced_names(labels: &BTreeMap<String, String>) -> impl Iterator<Item = &str> {
+    let names = labels.get(REPLACES_LABEL).into_iter();
+    names.flat_map(|names| names.split('+'))
+}
+
 /// Label for a node's CPU architecture.
 pub const PROCESSOR_LABEL: &str = "arch";
 
@@ -100,8 +111,12 @@ impl Constraint {
             return value.and_then(|count| count.parse::<u32>().ok()) >= Some(least);
         }
         let listed = value.is_some_and(|value| self.values.contains(value));
+        let replaces_listed = || {
+            let is_listed = |name: &str| self.values.iter().any(|value| value == name);
+            self.key == NAME_LABEL && replaced_names(labels).any(is_listed)
+        };
         match self.operator {
-            Operator::Is | Operator::In => listed,
+            Operator::Is | Operator::In => listed || replaces_listed(),
             Operator::IsNot => !listed,
         }
     }

@@ -26,6 +26,8 @@ pub const INGRESS_ADDRESS: &str = "ingress-address";
 pub const INGRESS_GRANT: &str = "ingress";
 /// The label with the socket addresses at which a node's ingress listens, separated by commas.
 pub const INGRESS_LISTENERS: &str = "ingress-listeners";
+/// The label with the beginning of the hash of the cluster's ingress settings, on a node that has started with them.
+pub const INGRESS_SETTINGS: &str = "ingress-settings";
 
 /// The label of an admin node that has the program `git`, while a project follows a repository.
 pub const FOLLOWS: &str = "follows-repositories";
@@ -46,7 +48,7 @@ const MACHINE: [&str; 7] = [
 /// The labels that only announce a feature of the node's version.
 pub fn features() -> impl Iterator<Item = &'static str> {
     let capabilities = Capability::ALL.iter().map(|it| it.label);
-    capabilities.chain([FOLLOWS, UPGRADE])
+    capabilities.chain([FOLLOWS, UPGRADE, INGRESS_SETTINGS])
 }
 
 /// The labels that a healthy daemon sets itself.

@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
+use core::net::IpAddr;
 use serde::de;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_bytes::ByteBuf;
 use sha2::{Digest as _, Sha256};
+use starling_placement::Constraint;
 use starling_sorted::SortedMap;
 
 use crate::codec::{decode_shared, encode};
@@ -178,6 +180,19 @@ pub struct Package {
     pub content: crate::ids::Digest,
 }
 
+/// The ingress settings of a cluster. The fields are the configuration keys of the same names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SharedIngress {
+    /// Selects the nodes that run the ingress.
+    pub constraints: Vec<Constraint>,
+    pub address: Vec<IpAddr>,
+    pub public_port: Option<u16>,
+    pub trusted_proxies: Vec<String>,
+    pub acme: Option<String>,
+    pub acme_contact: Option<String>,
+}
+
 /// The change that an entry makes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -270,6 +285,8 @@ pub enum Action {
         /// The cause, for users.
         reason: String,
     },
+    /// Replaces or removes the cluster's ingress settings.
+    Ingress(Option<SharedIngress>),
     /// An action of a later version. The entry is stored and forwarded, and has no effect.
     Unknown,
 }

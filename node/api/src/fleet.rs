@@ -186,6 +186,68 @@ pub struct NodeLabels {
     pub labels: BTreeMap<String, String>,
 }
 
+/// A request to replace a dead node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplaceNode {
+    /// The name or ID prefix of the new node.
+    pub by: String,
+}
+
+/// The ingress settings of a cluster. A node's own configuration takes precedence.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct IngressSettings {
+    /// Selects the nodes that run the ingress. Default: all admins, and the workers with the granted label `ingress`.
+    pub constraints: Vec<String>,
+    /// The floating addresses.
+    pub address: Vec<String>,
+    /// The HTTPS port that clients use, if a router forwards it to another port.
+    pub public_port: Option<u16>,
+    /// The addresses or networks of proxies whose X-Forwarded headers are trusted.
+    pub trusted_proxies: Vec<String>,
+    /// The ACME directory URL, or `off`. Default: that of Let's Encrypt.
+    pub acme: Option<String>,
+    /// The contact email address for the certificate authority.
+    pub acme_contact: Option<String>,
+}
+
+impl IngressSettings {
+    /// The command that sets them.
+    pub fn command(&self) -> String {
+        let port = self.public_port.map(|port| port.to_string());
+        let flags = [
+            ("constraint", &self.constraints[..]),
+            ("address", &self.address),
+            ("public-port", port.as_slice()),
+            ("trusted-proxies", &self.trusted_proxies),
+            ("acme", self.acme.as_slice()),
+            ("acme-contact", self.acme_contact.as_slice()),
+        ];
+        let mut command = "starling ingress set".to_owned();
+        for (flag, values) in flags {
+            for value in values {
+                command += &format!(" --{flag} '{}'", value.replace('\'', r"'\''"));
+            }
+        }
+        command
+    }
+}
+
+/// The ingress settings of a cluster, and their effect on the reachable nodes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct IngressView {
+    /// Absent if only the nodes' own configurations apply.
+    pub settings: Option<IngressSettings>,
+    /// The nodes that run the ingress.
+    pub nodes: Vec<NodeRef>,
+    /// The nodes that have yet to apply the last change.
+    pub pending: Vec<NodeRef>,
+    /// The selected nodes that cannot run the ingress. The cluster's status has the cause.
+    pub failed: Vec<NodeRef>,
+}
+
 /// A request to upgrade all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]

@@ -29,7 +29,7 @@ pub(crate) async fn addresses(args: AddressesArgs) -> Result<ExitCode, CliError>
     }
     if addresses.items.is_empty() {
         output::note(
-            "no floating addresses; set `ingress_address` on ingress nodes, or `address` in a service",
+            "no floating addresses; run `starling ingress set --address IP`, or set `address` in a service",
         );
     } else {
         output::line(&table(&addresses.items, Style::of_stdout()))?;

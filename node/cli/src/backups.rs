@@ -175,7 +175,7 @@ impl Settings {
 }
 
 /// Shows the progress of an operation. `None` after Ctrl-C, with the note `interrupted`.
-async fn follow(
+pub(crate) async fn follow(
     start: impl Future<Output = Result<Streamed<BackupProgress>, ClientError>>,
     interrupted: &str,
 ) -> Result<Option<BackupResult>, CliError> {
@@ -223,7 +223,7 @@ fn summary(view: &BackupView) -> String {
 }
 
 /// Prints the notes and problems of a result.
-fn finish(result: &BackupResult) -> ExitCode {
+pub(crate) fn finish(result: &BackupResult) -> ExitCode {
     result
         .notes
         .iter()

@@ -32,6 +32,7 @@ mod follow;
 mod forward;
 mod history;
 mod images;
+mod ingress;
 mod inspect;
 mod interference;
 mod key_file;
@@ -54,6 +55,7 @@ mod projects;
 mod ps;
 mod rebalance;
 mod reconnect;
+mod replace_node;
 mod resolve;
 mod retry;
 mod rm;
@@ -140,6 +142,7 @@ pub enum Command {
     Certificate(certificates::CertificateArgs),
     Secret(secrets::SecretArgs),
     Addresses(addresses::AddressesArgs),
+    Ingress(ingress::IngressArgs),
     Services(services::ServicesArgs),
     Project(projects::ProjectArgs),
     Projects(projects::ProjectsArgs),
@@ -205,6 +208,7 @@ impl Command {
                 Self::Certificate(args) => certificates::certificate(args).await,
                 Self::Secret(args) => secrets::secret(args).await,
                 Self::Addresses(args) => addresses::addresses(args).await,
+                Self::Ingress(args) => ingress::ingress(args).await,
                 Self::Services(args) => services::services(args).await,
                 Self::Classes(args) => classes::classes(args).await,
                 Self::Interference(args) => interference::interference(args).await,

@@ -35,6 +35,7 @@ pub struct NodesArgs {
 enum NodesCommand {
     Add(crate::new_node::AddArgs),
     Label(LabelArgs),
+    Replace(crate::replace_node::ReplaceArgs),
     Rm(RemoveArgs),
 }
 
@@ -168,6 +169,7 @@ pub(crate) async fn nodes(args: NodesArgs) -> Result<ExitCode, CliError> {
     match args.command {
         Some(NodesCommand::Add(args)) => return crate::new_node::add(args).await,
         Some(NodesCommand::Label(args)) => return label(args).await,
+        Some(NodesCommand::Replace(args)) => return crate::replace_node::replace(args).await,
         Some(NodesCommand::Rm(args)) => return remove(args).await,
         None => {}
     }

@@ -8,6 +8,7 @@ mod fallback;
 mod machine;
 mod resources;
 mod services;
+mod shared_ingress;
 mod signals;
 mod uplink;
 
@@ -24,6 +25,7 @@ use tracing_subscriber::prelude::*;
 use crate::cli::{LogFormat, UpArgs};
 use admission::Entry;
 use machine::Machine;
+use shared_ingress::SharedIngressState;
 
 /// Runs the daemon until it shuts down.
 pub(crate) fn up(args: UpArgs) -> Result<ExitCode, CliError> {
@@ -97,11 +99,7 @@ fn join_token(args: &UpArgs, data: &DataDir) -> Result<(Option<String>, bool), C
 
 async fn run(mut args: UpArgs, dir: &Path) -> Result<Shutdown, CliError> {
     // Before the runner and the proxy start.
-    if args
-        .labels
-        .iter()
-        .any(|(key, _)| key == starling_spec::labels::INGRESS_ADDRESS)
-    {
+    if !args.ingress_address.is_empty() {
         starling_driver::addresses::check_permission()
             .map_err(|error| CliError::Other(format!("ingress_address: {error}")))?;
     }
@@ -109,6 +107,7 @@ async fn run(mut args: UpArgs, dir: &Path) -> Result<Shutdown, CliError> {
     let labels = starling_backend::Labels::open(data.path(), &mut args.labels)?;
     args.labels
         .extend(crate::upgrade::stored_label(data.path()));
+    let shared = SharedIngressState::apply(data.path(), &mut args);
     let (token, was_left) = join_token(&args, &data)?;
     args.join = token;
     let (store, mut saved) = admission::open_store(&data, &args)?;
@@ -122,7 +121,7 @@ async fn run(mut args: UpArgs, dir: &Path) -> Result<Shutdown, CliError> {
     let unfinished = admission.entry != Entry::Rejoins;
     let (created, has_jobs) = (admission.created, admission.has_jobs);
     let joined = async {
-        let machine = Machine::open(&args, &data, &admission).await?;
+        let machine = Machine::open(&args, &data, &admission, shared).await?;
         services::run(&args, labels, &data, admission, machine, store, saved).await
     };
     let joined = joined.await;

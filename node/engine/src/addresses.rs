@@ -18,7 +18,7 @@ pub(crate) use candidacy::HANDOVER;
 pub use candidacy::LIFETIME;
 
 /// The label with the addresses that a node is ready to take.
-pub(crate) const STANDBY_LABEL: &str = "standby-addresses";
+pub const STANDBY_LABEL: &str = "standby-addresses";
 /// The lifetime with which a daemon leaves its addresses to its successor.
 pub const RELOAD_LIFETIME: Duration = Duration::from_secs(15);
 /// Time after a start in which a node accepts no offer, because its ingress may still lack routes.

@@ -3,6 +3,7 @@
 mod addresses;
 mod commands;
 mod declared;
+mod ingress;
 mod learn;
 mod messages;
 mod permissions;

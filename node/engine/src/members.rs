@@ -38,9 +38,9 @@ pub(crate) struct MemberRow {
     /// In a cluster of two, its incarnation when both clocks were last equal.
     #[serde(rename = "c", skip_serializing_if = "Option::is_none")]
     equal_clock: Option<u32>,
-    /// All labels of a worker. They decide which jobs it may own, also while it is away.
+    /// All labels. Those of a worker decide which jobs it may own while it is away, and a replacement gets them.
     #[serde(rename = "w", skip_serializing_if = "BTreeMap::is_empty")]
-    worker_labels: BTreeMap<String, String>,
+    labels: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Default)]
@@ -82,15 +82,21 @@ impl Members {
         if gossip.roster().is_admin(node) {
             return true;
         }
-        let current = gossip
-            .member(node)
-            .and_then(|it| it.fixed)
-            .map(|it| &it.labels);
-        let stored = || Some(&self.rows.get(node)?.worker_labels).filter(|it| !it.is_empty());
-        match current.or_else(stored) {
+        match self.labels(node, gossip) {
             Some(labels) => could_run(gossip, node, labels, spec),
             None => spec.constraints.is_empty() && could_run(gossip, node, &BTreeMap::new(), spec),
         }
+    }
+
+    /// The last known labels of a member.
+    pub(crate) fn labels<'a>(
+        &'a self,
+        node: &NodeId,
+        gossip: &'a Gossip,
+    ) -> Option<&'a BTreeMap<String, String>> {
+        let current = gossip.member(node).and_then(|it| it.fixed);
+        let stored = || Some(&self.rows.get(node)?.labels).filter(|it| !it.is_empty());
+        current.map(|it| &it.labels).or_else(stored)
     }
 
     pub(crate) const fn note_change(&mut self) {
@@ -116,14 +122,13 @@ impl Members {
             let labels = fixed.labels.iter().filter(|(key, _)| {
                 ["zone", LINK_LABEL, starling_wire::labels::UPGRADE].contains(&key.as_str())
             });
-            let worker_labels = (!gossip.roster().is_admin(&member.node)).then_some(&fixed.labels);
             let (is_gone, has_left) = (!member.state.is_live(), member.state == MemberState::Left);
             if before.is_some_and(|it| {
                 (it.gone.is_some(), it.has_left) == (is_gone, has_left)
                     && (&it.fixed.name, &it.fixed.version, it.fixed.protocol)
                         == (&fixed.name, &fixed.version, fixed.protocol)
                     && labels.clone().eq(&it.fixed.labels)
-                    && worker_labels.is_none_or(|labels| *labels == it.worker_labels)
+                    && fixed.labels == it.labels
             }) {
                 continue;
             }
@@ -141,7 +146,7 @@ impl Members {
                 has_left,
                 saw_shutdown: before.is_some_and(|it| it.saw_shutdown),
                 equal_clock: before.and_then(|it| it.equal_clock),
-                worker_labels: worker_labels.cloned().unwrap_or_default(),
+                labels: fixed.labels.clone(),
             };
             let save = save_member(member.node, Some(&row));
             saves.push(if before.is_some_and(|it| it.has_left != has_left) {

@@ -13,6 +13,7 @@ pub(crate) mod quorum;
 use std::time::Duration;
 
 use starling_gossip::Gossip;
+use starling_placement::constraint::replaced_names;
 use starling_sorted::SortedMap;
 use starling_wire::jobs::JobMessage;
 use starling_wire::local_data::{is_anonymous, is_host_path};
@@ -136,8 +137,10 @@ impl Volumes {
     }
 
     /// Whether other nodes would accept a worker as the home of a volume that no task of it uses.
-    pub(crate) fn is_open_to(&self, volume: &str, node: NodeId) -> bool {
-        self.home(volume).is_none_or(|home| home == node) || self.has_copy(volume, node)
+    pub(crate) fn is_open_to(&self, volume: &str, node: NodeId, gossip: &Gossip) -> bool {
+        self.home(volume).is_none_or(|home| home == node)
+            || self.has_copy(volume, node)
+            || self.is_left_to(volume, node, gossip)
     }
 
     /// The rows about local data that have a node and can concern a job.
@@ -347,16 +350,33 @@ impl Volumes {
         Some(format!("{}; {remedy}", fault.text()))
     }
 
-    /// Whether the home of a volume is another node with the name of this one.
-    pub(crate) fn is_on_namesake(&self, volume: &str, gossip: &Gossip) -> bool {
-        self.get(volume).is_some_and(|home| {
-            home.host == gossip.my_fixed().name && home.node.is_some_and(|node| node != gossip.me())
+    /// Whether the home of a volume is another node with the name of `node`, or one that `node` has replaced.
+    pub(crate) fn is_on_namesake(&self, volume: &str, node: NodeId, gossip: &Gossip) -> bool {
+        let fixed = gossip.member(&node).and_then(|member| member.fixed);
+        self.get(volume).zip(fixed).is_some_and(|(home, fixed)| {
+            let mut names = replaced_names(&fixed.labels).chain([fixed.name.as_str()]);
+            names.any(|name| name == home.host) && home.node.is_some_and(|home| home != node)
         })
     }
 
-    /// Why a pinned job must not start here: its data was on another node with the name of this one, such as the same
+    /// Whether the membership log makes a node the replacement of a volume's expelled home.
+    pub(crate) fn is_left_to(&self, volume: &str, node: NodeId, gossip: &Gossip) -> bool {
+        let roster = gossip.roster();
+        let (Some(home), Some(member)) = (self.confirmed(volume), roster.member(&node)) else {
+            return false;
+        };
+        home.node.is_some_and(|old| roster.is_expelled(&old))
+            && replaced_names(&member.labels).any(|name| name == home.host)
+    }
+
+    /// Why a pinned job must not start on a node: its data was on another node with that name, such as the same
     /// machine before it was reinstalled.
-    pub(crate) fn lost_with_namesake(&self, spec: &JobSpec, gossip: &Gossip) -> Option<String> {
+    pub(crate) fn lost_with_namesake(
+        &self,
+        spec: &JobSpec,
+        node: NodeId,
+        gossip: &Gossip,
+    ) -> Option<String> {
         if !spec.is_pinned() {
             return None;
         }
@@ -367,8 +387,9 @@ impl Volumes {
         let local = self.local_homes(spec).into_iter();
         let local = local.filter(|(name, _)| local_data::is_own(spec, name));
         let mut names = named.chain(local.map(|(name, _)| name));
-        let name = names.find(|name| self.is_on_namesake(name, gossip))?;
-        let host = &gossip.my_fixed().name;
+        let name = names.find(|name| self.is_on_namesake(name, node, gossip))?;
+        let host = &gossip.member(&node)?.fixed?.name;
+        let former = &self.get(name)?.host;
         let remedy = if self.all_copies_of(name).next().is_some() {
             format!("restore a copy with `starling volume promote {name} {host}`")
         } else if is_host_path(name) {
@@ -379,7 +400,7 @@ impl Volumes {
             )
         };
         Some(format!(
-            "its volume {name} was on an earlier node named {host}; {remedy}, or use this node's data with `starling volume adopt {name} {host}`"
+            "its volume {name} was on an earlier node named {former}; {remedy}, or use this node's data with `starling volume adopt {name} {host}`"
         ))
     }
 

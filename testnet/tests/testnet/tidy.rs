@@ -52,7 +52,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("node/daemon/backup", "api engine gossip local peer secrets spawn spec types views wire"),
     ("node/daemon/driver", "api engine exec gossip local net outbound peer placement probe services spawn spec store transfer units views volumes wire"),
     ("node/daemon/backend", "api backup content driver engine exec gossip http ingress local net notify peer placement replace request secrets services spawn spec transfer trust units views volumes wire"),
-    ("node/daemon", "api backend cli content driver engine exec fleet gossip http ingress jobfile local net placement probe proxy secrets services spawn spec store transfer trust units volumes wire"),
+    ("node/daemon", "api backend cli content driver engine exec fleet gossip http ingress jobfile local net placement probe proxy replace secrets services spawn spec store transfer trust units volumes wire"),
     ("testnet/fuzz", "gossip jobfile request types wire"),
     ("testnet/sim", "engine gossip placement wire"),
     ("testnet/schedules", "api engine exec local net peer sim trust views wire"),

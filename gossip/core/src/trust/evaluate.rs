@@ -259,6 +259,9 @@ impl Builder<'_> {
             {
                 roster.upgrade_halt.get_or_insert_with(|| reason.clone());
             }
+            Action::Ingress(settings) => {
+                roster.ingress = settings.clone().map(|settings| (entry.hash, settings));
+            }
             // A replacement follows the key that it replaces.
             Action::RecoveryKey { key } => {
                 roster

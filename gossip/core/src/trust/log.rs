@@ -441,6 +441,7 @@ impl Log {
             Action::Invite(_)
             | Action::Admit { .. }
             | Action::Credential(_)
+            | Action::Ingress(_)
             | Action::Isolate { .. }
             | Action::Names(_)
             | Action::Upgrade(_)

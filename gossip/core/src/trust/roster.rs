@@ -5,7 +5,7 @@ use std::fmt;
 use starling_sorted::{SortedMap, SortedSet};
 use starling_types::trust::{
     Action, Credential, CredentialKind, Entry, EntryHash, GrantedLabels, Invite, KeyId, NodeRole,
-    PROJECT_USERS, Upgrade, UserRole,
+    PROJECT_USERS, SharedIngress, Upgrade, UserRole,
 };
 use starling_types::{NodeId, Time};
 
@@ -271,6 +271,7 @@ pub struct Roster {
     pub(super) isolated: SortedMap<String, u32>,
     pub(super) upgrade: Option<(EntryHash, Upgrade)>,
     pub(super) upgrade_halt: Option<String>,
+    pub(super) ingress: Option<(EntryHash, SharedIngress)>,
     pub(super) recovery_keys: Vec<KeyId>,
     pub(super) conflicts: Vec<Conflict>,
 }
@@ -294,6 +295,11 @@ impl Roster {
     /// The reason why the latest upgrade was halted, if it was.
     pub fn upgrade_halt(&self) -> Option<&str> {
         self.upgrade_halt.as_deref()
+    }
+
+    /// The cluster's ingress settings, and their entry.
+    pub const fn ingress(&self) -> Option<&(EntryHash, SharedIngress)> {
+        self.ingress.as_ref()
     }
 
     /// The projects that are isolated or have had a deployer. The jobs of a revoked deployer may still run.

@@ -2,10 +2,10 @@
 
 use super::{Client, escape};
 use crate::fleet::{
-    FollowRequest, FollowView, ImageCheck, ImageQuery, LabelChange, NodeLabels, Promotion,
-    PullImages, UpgradeRequest, UpgradeView,
+    FollowRequest, FollowView, ImageCheck, ImageQuery, IngressSettings, IngressView, LabelChange,
+    NodeLabels, Promotion, PullImages, ReplaceNode, UpgradeRequest, UpgradeView,
 };
-use crate::{Answer, Changed, ClientError};
+use crate::{Answer, BackupProgress, Changed, ClientError, Streamed};
 
 impl Client {
     /// Continues a staged update with its next stage, or with `all` of them.
@@ -68,6 +68,35 @@ impl Client {
     ) -> Result<NodeLabels, ClientError> {
         self.post(&format!("/v1/nodes/{}/labels", escape(node)), Some(change))
             .await
+    }
+
+    /// Gives a new node the role, labels, pinned jobs and volumes of a dead one. That continues if the stream is dropped.
+    pub async fn replace_node(
+        &self,
+        old: &str,
+        request: &ReplaceNode,
+    ) -> Result<Streamed<BackupProgress>, ClientError> {
+        let path = format!("/v1/nodes/{}/replace", escape(old));
+        self.stream_of(hyper::Method::POST, &path, self.encoded(request)?)
+            .await
+    }
+
+    /// Returns the cluster's ingress settings.
+    pub async fn ingress(&self) -> Result<IngressView, ClientError> {
+        self.get("/v1/ingress").await
+    }
+
+    /// Replaces the cluster's ingress settings.
+    pub async fn set_ingress(
+        &self,
+        settings: &IngressSettings,
+    ) -> Result<IngressView, ClientError> {
+        self.post("/v1/ingress", Some(settings)).await
+    }
+
+    /// Removes the cluster's ingress settings.
+    pub async fn reset_ingress(&self) -> Result<IngressView, ClientError> {
+        self.post("/v1/ingress/reset", None::<&()>).await
     }
 
     /// Returns the state of the latest upgrade.

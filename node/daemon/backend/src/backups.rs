@@ -4,6 +4,7 @@ mod calls;
 mod inventory;
 mod maintenance;
 mod progress;
+mod recovery;
 mod restore;
 mod run;
 
@@ -36,7 +37,8 @@ use starling_wire::{NodeId, codec};
 use tokio::sync::Notify;
 
 use crate::{Cluster, NodeService};
-use progress::Progress;
+pub(crate) use inventory::SETTLE_TIME;
+pub(crate) use progress::{Progress, report};
 
 /// This node's part in backups. Clones share their state.
 #[derive(Clone)]
@@ -523,7 +525,7 @@ impl Backups for Cluster {
 
     fn start_restore(&self, request: RestoreBackup, author: String) -> ItemStream<BackupProgress> {
         let cluster = self.clone();
-        progress::report(move |progress| {
+        report(move |progress| {
             Box::pin(async move { cluster.restore_backup(request, author, progress).await })
         })
     }

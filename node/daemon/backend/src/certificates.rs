@@ -11,7 +11,7 @@ use crate::Cluster;
 fn check_orderers(engine: &Engine) -> Result<(), ApiError> {
     if orderers(engine).is_empty() {
         let error = ApiError::new(codes::IMPOSSIBLE, "no reachable node orders certificates");
-        return Err(error.with_remedy("set `ingress = true` on a node, without `acme = \"off\"`"));
+        return Err(error.with_remedy("run `starling ingress set`, without `--acme off`"));
     }
     Ok(())
 }

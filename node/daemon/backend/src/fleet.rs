@@ -2,17 +2,20 @@
 
 mod follow;
 mod git;
+mod ingress;
 mod labels;
 mod poller;
 mod registries;
+mod replacement;
 mod upgrade;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use starling_api::fleet::{
-    FollowRequest, FollowView, ImageCheck, LabelChange, NodeLabels, UpgradeRequest, UpgradeView,
+    FollowRequest, FollowView, ImageCheck, IngressSettings, IngressView, LabelChange, NodeLabels,
+    UpgradeRequest, UpgradeView,
 };
-use starling_api::{ApiError, Changed, ItemStream};
+use starling_api::{ApiError, BackupProgress, Changed, ItemStream};
 use starling_engine::Engine;
 use starling_engine::declared::Progress;
 use starling_http::JobRef;
@@ -22,6 +25,7 @@ use starling_views::views::node_ref;
 use starling_wire::{JobId, JobSpec};
 
 use crate::{Cluster, NodeService, Owner};
+pub(crate) use ingress::ingress_settings;
 pub use labels::Labels;
 pub use registries::PulledImages;
 pub use upgrade::append_action;
@@ -123,6 +127,25 @@ impl Fleet for Cluster {
                 )
                 .await?,
         })
+    }
+
+    async fn replace_node(
+        &self,
+        old: String,
+        new: String,
+    ) -> Result<ItemStream<BackupProgress>, ApiError> {
+        self.begin_replacement(&old, &new).await
+    }
+
+    async fn ingress(&self) -> Result<IngressView, ApiError> {
+        self.local.read(ingress::view).await
+    }
+
+    async fn set_ingress(
+        &self,
+        settings: Option<IngressSettings>,
+    ) -> Result<IngressView, ApiError> {
+        self.sign_ingress(settings).await
     }
 
     async fn upgrade(&self) -> Result<UpgradeView, ApiError> {

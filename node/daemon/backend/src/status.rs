@@ -93,6 +93,10 @@ impl NodeService {
                     format!("`certificates` is unusable: {it}"),
                 )
             }));
+        if let Some(error) = &notes.ingress_error {
+            let text = format!("the cluster's ingress settings do not apply: {error}");
+            found.problems.push((HealthLevel::Warning, None, text));
+        }
         if let Some(error) = &notes.reload_error {
             // The further lines of a syntax error quote the file, which may hold credentials.
             let cause = error.lines().next().unwrap_or_default();

@@ -125,6 +125,9 @@ pub struct Manifest {
     pub projects: Vec<ProjectView>,
     pub users: Vec<UserView>,
     pub nodes: SortedMap<String, Node>,
+    /// The command that gives a cluster these ingress settings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ingress: Option<String>,
     pub policy: Policy,
     /// The key to which the secrets and certificates are sealed.
     pub recipient: Option<Encoded<Recipient>>,

@@ -15,6 +15,7 @@ mod local;
 mod manager;
 mod published;
 mod schedule;
+pub mod settings;
 mod start;
 mod traefik;
 

@@ -14,6 +14,8 @@ const CLONE_TTL: Duration = Duration::from_mins(5);
 pub struct Notes {
     /// Why the last reload was refused or undone.
     pub reload_error: Option<String>,
+    /// Why this node cannot run the ingress as the cluster's settings ask.
+    pub ingress_error: Option<String>,
     /// Why the user's directory of certificates yields none.
     pub certificates_error: Option<String>,
     /// The cause of each failing check. The flag in the key marks health checks.

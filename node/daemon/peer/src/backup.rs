@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use starling_api::{SelectBackup, VolumeKind};
+use starling_sorted::SortedMap;
+use starling_wire::NodeId;
 
 /// Text with credentials.
 #[derive(Clone, Serialize, Deserialize)]
@@ -48,6 +50,17 @@ pub enum Operation {
     /// Ends the present run.
     Cancel,
     Verify(SelectBackup),
+    Recover(Recovery),
+}
+
+/// The volumes of a dead node that its replacement gets from the latest backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Recovery {
+    /// The replacement.
+    pub node: NodeId,
+    pub former_name: String,
+    /// The volumes whose home the dead node is, each with the time of its newest copy or 0. Only newer data is restored.
+    pub copies: SortedMap<String, u64>,
 }
 
 /// A volume that gets the data of a streamed archive.

@@ -67,7 +67,7 @@ pub(super) fn check(path: Option<PathBuf>, flags: Vec<OsString>) -> Result<ExitC
         .subcommand_matches("up")
         .map(UpArgs::from_arg_matches)
     {
-        up.with_address_label()?;
+        up.check_ingress_address()?;
     }
     matches
         .subcommand_matches("up")
@@ -319,7 +319,10 @@ mod tests {
             with_file(args.map(OsString::from).collect()).map_err(|error| error.to_string())?;
         let cli = Cli::try_parse_from(args).map_err(|error| error.to_string())?;
         match cli.command {
-            Chosen::Up(args) => args.with_address_label().map_err(|error| error.to_string()),
+            Chosen::Up(args) => args
+                .check_ingress_address()
+                .map(|()| *args)
+                .map_err(|error| error.to_string()),
             other => panic!("{other:?}"),
         }
     }
@@ -328,8 +331,8 @@ mod tests {
     fn an_ingress_must_listen_at_its_floating_addresses() {
         let file = "ingress_address = ['10.0.0.9', 'fd00::9']";
         assert_eq!(
-            up(file, &["--ingress"]).unwrap().labels[0].1,
-            "10.0.0.9,fd00::9"
+            up(file, &["--ingress"]).unwrap().ingress_address,
+            ["10.0.0.9", "fd00::9"].map(|it| it.parse::<std::net::IpAddr>().unwrap())
         );
         assert!(up(file, &[]).unwrap_err().contains("no ingress"));
         for flag in ["--ingress-http=10.0.0.1:80", "--ingress-https=0.0.0.0:443"] {

@@ -20,7 +20,7 @@ pub(super) const GROUPS: [(&str, &str); 9] = [
     ),
     (
         "Services",
-        "scale rollback promote start stop history source outdated follow services addresses forward",
+        "scale rollback promote start stop history source outdated follow services addresses ingress forward",
     ),
     ("Batch jobs", "run wait retry collect trigger rm"),
     (

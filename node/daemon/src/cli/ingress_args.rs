@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use clap::Args;
 use instant_acme::LetsEncrypt;
 use starling_ingress::Settings;
+use starling_ingress::settings::{Acme, acme, email, ip_range};
 use starling_wire::route::IpRange;
+use starling_wire::trust::SharedIngress;
 
 /// The ingress settings of a node.
 #[derive(Args, Clone, Debug)]
@@ -40,11 +42,22 @@ pub(crate) struct IngressArgs {
     pub(crate) acme_eab_file: Option<PathBuf>,
 }
 
-/// An ACME certificate authority, or none.
-#[derive(Clone, Debug)]
-pub(crate) struct Acme(Option<String>);
-
 impl IngressArgs {
+    /// Makes the node an ingress, and gives the keys that have their defaults the cluster's values.
+    pub(crate) fn fill(&mut self, shared: &SharedIngress) {
+        self.ingress = true;
+        self.ingress_public_port = self.ingress_public_port.or(shared.public_port);
+        if self.trusted_proxies.is_empty() {
+            let ranges = shared.trusted_proxies.iter();
+            self.trusted_proxies = ranges.flat_map(|text| ip_range(text)).collect();
+        }
+        let is_default = self.acme.directory().as_deref() == Some(LetsEncrypt::Production.url());
+        if is_default && let Some(Ok(authority)) = shared.acme.as_deref().map(acme) {
+            self.acme = authority;
+        }
+        self.acme_contact = self.acme_contact.take().or(shared.acme_contact.clone());
+    }
+
     /// None if the node is no ingress.
     pub(crate) fn settings(&self) -> Option<Settings> {
         self.ingress.then(|| Settings {
@@ -57,64 +70,5 @@ impl IngressArgs {
             acme_contact: self.acme_contact.clone(),
             acme_eab_file: self.acme_eab_file.clone(),
         })
-    }
-}
-
-impl Acme {
-    /// The URL of its directory.
-    pub(crate) fn directory(&self) -> Option<String> {
-        self.0.clone()
-    }
-}
-
-fn acme(text: &str) -> Result<Acme, String> {
-    if text == "off" {
-        return Ok(Acme(None));
-    }
-    let host = text.strip_prefix("https://");
-    if host.is_none_or(|host| host.is_empty() || host.starts_with('/')) {
-        return Err("expected a URL that starts with https://, or `off`".to_owned());
-    }
-    starling_api::text::web_address(text)?;
-    Ok(Acme(Some(text.to_owned())))
-}
-
-fn ip_range(text: &str) -> Result<IpRange, &'static str> {
-    let range = text.parse();
-    range.map_err(|_| "expected an IP address, or a network such as 192.168.0.0/16")
-}
-
-fn email(text: &str) -> Result<String, String> {
-    let is_part = |part: &str| {
-        !part.is_empty()
-            && part
-                .chars()
-                .all(|c| c.is_ascii_graphic() && !",;:?&%<>".contains(c))
-    };
-    match text.split_once('@') {
-        Some((name, host)) if is_part(name) && is_part(host) && !host.contains('@') => {
-            Ok(text.to_owned())
-        }
-        _ => Err("expected NAME@HOST".to_owned()),
-    }
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn invalid_values_are_refused_with_a_remedy() {
-        assert!(acme("off").unwrap().directory().is_none());
-        let url = "https://ca.lan/acme/directory";
-        assert_eq!(acme(url).unwrap().directory().as_deref(), Some(url));
-        for text in ["", "http://ca.lan", "https://", "ca.lan"] {
-            assert!(acme(text).unwrap_err().contains("https://"), "{text}");
-        }
-        assert!(email("a@b.c").is_ok());
-        for text in ["a", "a@", "a@b?cc=x", "a@b@c", "a@b\n"] {
-            assert!(email(text).is_err(), "{text}");
-        }
     }
 }

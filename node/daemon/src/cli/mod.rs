@@ -243,7 +243,10 @@ fn print_usage_error(error: &clap::Error) {
 
 fn dispatch(command: Command) -> Result<ExitCode, CliError> {
     match command {
-        Command::Up(args) => crate::up::up(args.with_address_label()?),
+        Command::Up(args) => {
+            args.check_ingress_address()?;
+            crate::up::up(*args)
+        }
         Command::Service(args) => crate::service::service(&args),
         Command::Config { command: None } => config_file::print(),
         Command::Config {

@@ -13,7 +13,6 @@ use starling_net::HostPort;
 use starling_placement::items::LABEL_PREFIX;
 use starling_placement::subnet;
 use starling_spec::addresses::MAX_ADDRESSES;
-use starling_spec::labels::INGRESS_ADDRESS;
 
 use super::ingress_args::IngressArgs;
 
@@ -173,7 +172,7 @@ pub(crate) struct UpArgs {
     pub(crate) advertise_loopback: bool,
     /// Free address of the LAN, which one of the ingress nodes with this setting holds at a time; repeatable
     #[arg(long, value_name = "IP", value_delimiter = ',', value_parser = subnet::floating)]
-    ingress_address: Vec<IpAddr>,
+    pub(crate) ingress_address: Vec<IpAddr>,
     /// Send the output of this node's tasks to a syslog server (tcp://HOST:PORT or udp://HOST:PORT), or to an
     /// OpenTelemetry collector (OTLP/HTTP with JSON), such as http://localhost:4318
     #[arg(long, value_name = "URL")]
@@ -184,11 +183,11 @@ pub(crate) struct UpArgs {
 }
 
 impl UpArgs {
-    /// Checks `ingress_address`, and adds the label from which the engine and the other nodes read it.
-    pub(super) fn with_address_label(mut self) -> Result<Self, CliError> {
-        let Some(label) = subnet::list(&self.ingress_address) else {
-            return Ok(self);
-        };
+    /// Checks that the ingress would respond at its floating addresses.
+    pub(crate) fn check_ingress_address(&self) -> Result<(), CliError> {
+        if self.ingress_address.is_empty() {
+            return Ok(());
+        }
         let refuse = |problem: &str| Err(CliError::Usage(format!("ingress_address: {problem}")));
         if !self.ingress.ingress {
             return refuse("this node is no ingress; also set `ingress`");
@@ -209,8 +208,7 @@ impl UpArgs {
                 ));
             }
         }
-        self.labels.push((INGRESS_ADDRESS.to_owned(), label));
-        Ok(self)
+        Ok(())
     }
 }
 

@@ -1,7 +1,8 @@
 //! The static part of a node's record: its name, platform, capacity and labels.
 
 use starling_exec::sense::HostFacts;
-use starling_placement::{Capability, Resources};
+use starling_placement::{Capability, Resources, subnet};
+use starling_spec::labels::{INGRESS_ADDRESS, INGRESS_LISTENERS};
 use starling_wire::NodeStatic;
 
 use crate::cli::UpArgs;
@@ -24,21 +25,6 @@ pub(super) fn node_static(
     }
     if !args.notify.is_empty() {
         labels.insert(starling_spec::labels::NOTIFY.to_owned(), "yes".to_owned());
-    }
-    if args.ingress.ingress {
-        let role = match args.ingress.acme.directory() {
-            Some(_) => starling_ingress::CERTIFIED,
-            None => starling_ingress::SERVED,
-        };
-        labels.insert(starling_ingress::LABEL.to_owned(), role.to_owned());
-        let listeners = format!(
-            "{},{}",
-            args.ingress.ingress_http, args.ingress.ingress_https
-        );
-        labels.insert(
-            starling_spec::labels::INGRESS_LISTENERS.to_owned(),
-            listeners,
-        );
     }
     // Creating network namespaces requires root.
     if rustix::process::geteuid().is_root() {
@@ -64,6 +50,23 @@ pub(super) fn node_static(
         // The executors and the engine fill in the rest.
         ..NodeStatic::default()
     }
+}
+
+/// The labels of a node whose ingress is listening.
+pub(super) fn ingress_labels(args: &UpArgs) -> impl Iterator<Item = (String, String)> {
+    let ingress = &args.ingress;
+    let role = match ingress.acme.directory() {
+        Some(_) => starling_ingress::CERTIFIED,
+        None => starling_ingress::SERVED,
+    };
+    let listeners = format!("{},{}", ingress.ingress_http, ingress.ingress_https);
+    let all = [
+        (starling_ingress::LABEL, Some(role.to_owned())),
+        (INGRESS_LISTENERS, Some(listeners)),
+        (INGRESS_ADDRESS, subnet::list(&args.ingress_address)),
+    ];
+    all.into_iter()
+        .filter_map(|(key, value)| Some((key.to_owned(), value?)))
 }
 
 /// The machine's hardware class: processor, cores and memory. Memory is rounded to the nearest of 1, 1.4, 2, 2.8, 4, ..

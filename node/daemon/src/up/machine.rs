@@ -30,6 +30,7 @@ use starling_wire::{Ed25519, NodeStatic, Signer as _};
 use tokio::sync::mpsc;
 
 use super::admission::Admission;
+use super::shared_ingress::SharedIngressState;
 use super::{canary, executors, facts, failed, resources};
 use crate::cli::{DEFAULT_PORT, UpArgs};
 use crate::service::GROUP;
@@ -37,6 +38,7 @@ use crate::service::GROUP;
 pub(super) struct Machine {
     pub(super) listeners: Listeners,
     pub(super) doors: Option<IngressListeners>,
+    pub(super) shared_ingress: SharedIngressState,
     pub(super) proxy: Supervisor,
     pub(super) network: Network,
     pub(super) me: NodeRef,
@@ -65,6 +67,7 @@ impl Machine {
         args: &UpArgs,
         data: &DataDir,
         admission: &Admission,
+        mut shared_ingress: SharedIngressState,
     ) -> Result<Self, CliError> {
         let http = HttpConfig {
             data_dir: data.path().to_owned(),
@@ -86,16 +89,21 @@ impl Machine {
         proxy
             .descriptors()
             .release_ingress(ingress.as_ref().map(|it| [it.http, it.https]));
-        let doors = match ingress {
-            Some(settings) => Some(
-                IngressListeners::open(&settings, data.path(), key, proxy.descriptors())
-                    .map_err(|error| CliError::Other(error.to_string()))?,
-            ),
-            None => {
-                starling_ingress::seal_stored_keys(data.path(), key);
+        let open = |settings| {
+            IngressListeners::open(settings, data.path(), key.clone(), proxy.descriptors())
+        };
+        let doors = match ingress.as_ref().map(open).transpose() {
+            Ok(doors) => doors,
+            Err(error) if shared_ingress.is_optional => {
+                proxy.descriptors().release_ingress(None);
+                shared_ingress.error = Some(error.to_string());
                 None
             }
+            Err(error) => return Err(CliError::Other(error.to_string())),
         };
+        if doors.is_none() {
+            starling_ingress::seal_stored_keys(data.path(), key);
+        }
         let network = open_network(args, admission).await?;
         let id = Ed25519::from_seed(&admission.key).node().to_string();
         let opened = executors::open(args, data, id.clone()).await;
@@ -113,6 +121,9 @@ impl Machine {
         }
         let capacity = sensor.sense().cpu_total_millis;
         let mut fixed = facts::node_static(args, &host, capacity, network.net.listen_addrs());
+        if doors.is_some() {
+            fixed.labels.extend(facts::ingress_labels(args));
+        }
         fixed.set_containers(executor.container_engine());
         fixed.set_vms(executor.vm_monitor());
         if !executor.can_resize() {
@@ -149,6 +160,7 @@ impl Machine {
         Ok(Self {
             listeners,
             doors,
+            shared_ingress,
             proxy,
             network,
             me: NodeRef {

@@ -78,6 +78,7 @@ pub(super) async fn run(
     let Machine {
         listeners,
         doors,
+        shared_ingress,
         proxy,
         network: Network { net, events, calls },
         me,
@@ -214,6 +215,7 @@ pub(super) async fn run(
         starling_spawn::spawn(scrape(handle.clone(), executor.clone(), tell.clone())),
         starling_spawn::spawn(check(handle.clone(), executor.clone(), tell)),
         starling_spawn::spawn(watched),
+        starling_spawn::spawn(shared_ingress.follow(handle.clone())),
         starling_spawn::spawn(cluster.clone().watch_backlogs()),
         starling_spawn::spawn(crate::upgrade::follow_log(
             cluster.clone(),
@@ -389,7 +391,7 @@ impl Services {
         (listeners, users, doors): (Listeners, Users, Option<IngressListeners>),
         cluster: Cluster,
         calls: mpsc::Receiver<IncomingCall>,
-        looking: [JoinHandle<()>; 5],
+        looking: [JoinHandle<()>; 6],
     ) -> Self {
         let stop = CancellationToken::new();
         let (local, contents) = (cluster.local.clone(), cluster.contents.clone());

@@ -1,5 +1,6 @@
 //! Backups with the real restic, and restores into new clusters.
 
+mod replacement;
 mod restores;
 
 use std::fs;

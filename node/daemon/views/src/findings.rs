@@ -229,7 +229,7 @@ fn missing_ingress(nodes: &[NodeView]) -> Option<String> {
     }
     Some(match ingresses().next() {
         Some(node) => format!("the ingress node {} is down", node.name),
-        None => "no node runs an ingress; set `ingress = true` on one".to_owned(),
+        None => "no node runs an ingress; run `starling ingress set`".to_owned(),
     })
 }
 

@@ -1,6 +1,7 @@
 //! Removing nodes that will not return. A removal never affects a node that is alive, and is cancelled when its node
 //! returns.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use starling_gossip::{Member, MemberState};
@@ -58,6 +59,11 @@ impl Engine {
     pub fn member_name(&self, node: &NodeId) -> Option<&str> {
         let stored = self.members.fixed(node, &self.gossip).map(|it| &*it.name);
         stored.or_else(|| self.gossip.roster().member(node).map(|it| &*it.name))
+    }
+
+    /// The last known labels of a member, also if it is missing.
+    pub fn member_labels(&self, node: &NodeId) -> Option<&BTreeMap<String, String>> {
+        self.members.labels(node, &self.gossip)
     }
 
     pub(super) fn restore_removals(&mut self, entries: Vec<Removal>, now: Time, fx: &mut Effects) {

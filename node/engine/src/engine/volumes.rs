@@ -81,6 +81,11 @@ impl Engine {
         self.volumes.home(volume)
     }
 
+    /// Whether a node has replaced the home of a volume, so that it may read the volume's copies.
+    pub fn is_volume_left_to(&self, volume: &str, node: NodeId) -> bool {
+        self.volumes.is_left_to(volume, node, &self.gossip)
+    }
+
     /// The homes of the state that binds a job's tasks. Anonymous volumes count only if it `has_one_replica` now.
     pub fn homes_of(&self, spec: &JobSpec, has_one_replica: bool) -> Vec<&VolumeHome> {
         self.volumes.homes_of(spec, has_one_replica)

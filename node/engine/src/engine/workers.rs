@@ -191,7 +191,7 @@ impl Engine {
             Command::ForgetVolume(_) => ("forget volumes", None),
             Command::ForgetClass(_) => ("forget classes", None),
             Command::AdoptVolume(name) | Command::AdoptImport(name)
-                if !self.volumes.is_open_to(name, me) =>
+                if !self.volumes.is_open_to(name, me, &self.gossip) =>
             {
                 remedy = "run `starling volume forget` on an admin node first";
                 ("adopt a volume of which it has no copy", None)

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use starling_gossip::Gossip;
+use starling_placement::constraint::NAME_LABEL;
 use starling_placement::select::Exclusion;
 use starling_placement::{Constraint, Miss, Operator, subnet};
 use starling_wire::labels::ISOLATION;
 use starling_wire::runtime::POD_NETWORK;
 use starling_wire::{JobSpec, NodeId, SpecError};
-
-const NAME: &str = "name";
 
 type Labels = BTreeMap<String, String>;
 
@@ -44,8 +43,16 @@ fn first_ungranted<'a>(
         let value = granted
             .and_then(|labels| labels.get(key))
             .map(String::as_str);
-        let value = value.or_else(|| (key == NAME).then(|| held_name(gossip, node))?);
-        !value.is_some_and(|it| constraint.met_by(&[(key.clone(), it.to_owned())].into()))
+        let value = value.or_else(|| (key == NAME_LABEL).then(|| held_name(gossip, node))?);
+        let is_met = match value {
+            Some(value) => {
+                let mut labels = granted.cloned().unwrap_or_default();
+                labels.insert(key.clone(), value.to_owned());
+                constraint.met_by(&labels)
+            }
+            None => false,
+        };
+        !is_met
     })
 }
 
@@ -161,7 +168,7 @@ pub fn check_isolatable(spec: &JobSpec) -> Result<(), SpecError> {
             "remove `user` from the job",
         ));
     }
-    let is_pinned = |it: &Constraint| it.key == NAME && it.operator == Operator::Is;
+    let is_pinned = |it: &Constraint| it.key == NAME_LABEL && it.operator == Operator::Is;
     if spec.sharing.gang && spec.count > 1 && !spec.constraints.iter().any(is_pinned) {
         let problem = "in an isolated project, the members of a gang cannot connect to other nodes";
         let remedy = "select one node with the constraint `name=NODE`, or use another project";

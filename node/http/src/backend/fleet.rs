@@ -5,9 +5,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use starling_api::fleet::{
-    FollowRequest, FollowView, ImageCheck, LabelChange, NodeLabels, UpgradeRequest, UpgradeView,
+    FollowRequest, FollowView, ImageCheck, IngressSettings, IngressView, LabelChange, NodeLabels,
+    UpgradeRequest, UpgradeView,
 };
-use starling_api::{ApiError, Changed, ItemStream};
+use starling_api::{ApiError, BackupProgress, Changed, ItemStream};
 use starling_spec::JobSpec;
 
 use super::JobRef;
@@ -48,6 +49,14 @@ pub trait Fleet: Send + Sync {
     /// Polls the followed repositories. Never returns.
     fn poll_repositories(&self, tickets: Tickets) -> BoxFuture<'static, ()>;
     async fn label(&self, node: String, change: LabelChange) -> Result<NodeLabels, ApiError>;
+    async fn replace_node(
+        &self,
+        old: String,
+        new: String,
+    ) -> Result<ItemStream<BackupProgress>, ApiError>;
+    async fn ingress(&self) -> Result<IngressView, ApiError>;
+    async fn set_ingress(&self, settings: Option<IngressSettings>)
+    -> Result<IngressView, ApiError>;
     async fn upgrade(&self) -> Result<UpgradeView, ApiError>;
     async fn begin_upgrade(&self, request: UpgradeRequest) -> Result<UpgradeView, ApiError>;
     async fn halt_upgrade(&self, reason: String) -> Result<UpgradeView, ApiError>;

@@ -4,10 +4,10 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use starling_api::fleet::{
-    FollowRequest, FollowView, ImageCheck, ImageQuery, LabelChange, NodeLabels, Promotion,
-    PullImages, UpgradeRequest, UpgradeView,
+    FollowRequest, FollowView, ImageCheck, ImageQuery, IngressSettings, IngressView, LabelChange,
+    NodeLabels, Promotion, PullImages, ReplaceNode, UpgradeRequest, UpgradeView,
 };
-use starling_api::{Answer, ApiError, Changed};
+use starling_api::{Answer, ApiError, BackupProgress, Changed};
 use starling_request::{check_project_name, spec_from_request};
 
 use crate::access::{Caller, Checks};
@@ -28,6 +28,10 @@ pub(crate) fn routes() -> RouteSet {
         follow_repository,
         unfollow_repository,
         label_node,
+        replace_node,
+        show_ingress,
+        set_ingress,
+        reset_ingress,
         show_upgrade,
         begin_upgrade,
         halt_upgrade
@@ -195,6 +199,68 @@ async fn label_node(
     Body(change): Body<LabelChange>,
 ) -> Reply<Json<NodeLabels>> {
     Ok(Json(app.backend.label(id, change).await?))
+}
+
+/// Replace a dead node
+///
+/// Expels it, and gives another node its role, labels, pinned jobs and volumes. That continues if the client disconnects.
+#[utoipa::path(
+    post, path = "/v1/nodes/{id}/replace", operation_id = "replace_node", tag = "nodes",
+    params(("id" = String, Path, description = "Name or ID prefix of the dead node")),
+    request_body = ReplaceNode,
+    responses(
+        (status = 200, body = BackupProgress, content_type = "text/event-stream", description = "Server-sent events. The last has `result`, or is named `error`"),
+        (status = 404, body = ApiError, description = "No such node"),
+        (status = 422, body = ApiError, description = "The old node is alive, or the new one is unreachable"),
+    )
+)]
+async fn replace_node(
+    State(app): State<App>,
+    Segment(id): Segment,
+    Body(request): Body<ReplaceNode>,
+) -> Reply<impl IntoResponse> {
+    let progress = app.backend.replace_node(id, request.by).await?;
+    Ok(sse(progress, app.stop.clone()))
+}
+
+/// Get the cluster's ingress settings
+#[utoipa::path(
+    get, path = "/v1/ingress", operation_id = "show_ingress", tag = "nodes",
+    responses(
+        (status = 200, body = IngressView, description = "The settings, and the nodes that run the ingress"),
+    )
+)]
+async fn show_ingress(State(app): State<App>) -> Reply<Json<IngressView>> {
+    Ok(Json(app.backend.ingress().await?))
+}
+
+/// Replace the cluster's ingress settings
+///
+/// Each selected node then reloads itself.
+#[utoipa::path(
+    post, path = "/v1/ingress", operation_id = "set_ingress", tag = "nodes",
+    request_body = IngressSettings,
+    responses(
+        (status = 200, body = IngressView, description = "The settings are stored"),
+        (status = 422, body = ApiError, description = "A setting is invalid"),
+    )
+)]
+async fn set_ingress(
+    State(app): State<App>,
+    Body(settings): Body<IngressSettings>,
+) -> Reply<Json<IngressView>> {
+    Ok(Json(app.backend.set_ingress(Some(settings)).await?))
+}
+
+/// Remove the cluster's ingress settings
+#[utoipa::path(
+    post, path = "/v1/ingress/reset", operation_id = "reset_ingress", tag = "nodes",
+    responses(
+        (status = 200, body = IngressView, description = "Only the nodes' own configurations apply"),
+    )
+)]
+async fn reset_ingress(State(app): State<App>) -> Reply<Json<IngressView>> {
+    Ok(Json(app.backend.set_ingress(None).await?))
 }
 
 /// Get the state of the latest upgrade

@@ -170,6 +170,9 @@ impl Cluster {
             Operation::Verify(which) => {
                 return self.verify_backup(stored().await?, &which, &progress).await;
             }
+            Operation::Recover(recovery) => {
+                return self.recover(stored().await?, &recovery, &progress).await;
+            }
             Operation::Run => return self.back_up(progress).await,
         }
         Ok(BackupResult::default())
@@ -196,7 +199,7 @@ impl Cluster {
         .map(|it| until_silent(it, SILENCE_TIMEOUT, "the node"))
     }
 
-    pub(super) async fn has_data_on(&self, node: NodeId, volume: String) -> Result<bool, ApiError> {
+    pub(crate) async fn has_data_on(&self, node: NodeId, volume: String) -> Result<bool, ApiError> {
         if !starling_wire::local_data::is_volume(&volume) {
             return Err(ApiError::not_found("volume", &volume));
         }

@@ -16,6 +16,7 @@ use starling_spec::labels::INGRESS_GRANT;
 use starling_wire::{JobSpec, NodeId};
 
 use super::calls;
+use crate::fleet::ingress_settings;
 use crate::{Cluster, NodeService};
 
 /// Number of nodes that are queried at a time.
@@ -25,7 +26,7 @@ const MAX_CONFIGURATION: usize = 64 << 10;
 /// Number of times that the nodes are asked while their tables differ.
 const COMPARISONS: usize = 8;
 /// Time for the tables of the nodes to agree again.
-pub(super) const SETTLE_TIME: Duration = Duration::from_secs(2);
+pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// The secrets of a job that a backup lacks.
 fn absent_secrets(spec: &JobSpec, saved: &[SavedSecret]) -> Vec<String> {
@@ -102,6 +103,8 @@ impl Cluster {
         add_nodes(&mut manifest, previous, members, &nodes);
         let roster = Arc::clone(&self.local.handle.roster().borrow());
         manifest.users = starling_trust::users::listed(&roster, self.local.handle.trust().date());
+        let ingress = roster.ingress().map(|(_, stored)| ingress_settings(stored));
+        manifest.ingress = ingress.map(|settings| settings.command());
         manifest.projects = self.list_projects().await?.items;
         manifest.projects.retain(super::restore::has_settings);
         let is_same_key = previous.recipient.as_ref().is_some_and(|it| it.0 == to);

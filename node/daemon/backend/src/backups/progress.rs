@@ -14,11 +14,11 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Clones share their state.
 #[derive(Clone, Default)]
-pub(super) struct Progress(Arc<Mutex<BackupProgress>>);
+pub(crate) struct Progress(Arc<Mutex<BackupProgress>>);
 
 impl Progress {
     /// `total` is 0 if it is unknown.
-    pub(super) fn step(&self, step: impl Into<String>, total: u64) {
+    pub(crate) fn step(&self, step: impl Into<String>, total: u64) {
         let mut progress = self.0.lock();
         (progress.step, progress.bytes, progress.total) = (step.into(), 0, total);
     }
@@ -33,7 +33,7 @@ impl Progress {
 }
 
 /// Runs `work` until it ends or the stream is dropped.
-pub(super) fn report(
+pub(crate) fn report(
     work: impl FnOnce(Progress) -> BoxFuture<'static, Result<BackupResult, ApiError>>,
 ) -> ItemStream<BackupProgress> {
     let (progress, (to, items)) = (Progress::default(), mpsc::channel(2));

@@ -6,7 +6,6 @@ mod plan;
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
-use std::time::Duration;
 
 use futures::StreamExt as _;
 use starling_api::{
@@ -28,17 +27,12 @@ use starling_spec::labels::{INGRESS, INGRESS_GRANT};
 use starling_wire::declared::{Name, RestoreState};
 use starling_wire::{Digest, JobId, JobSpec, NodeId};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::calls::feed;
 use super::progress::Progress;
 use crate::Cluster;
 use plan::Placement;
-
-/// Maximum wait for the news that a restored volume has a new home, and the interval between looks.
-const HOME_TIMEOUT: Duration = Duration::from_secs(10);
-const HOME_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 struct Restore {
     cluster: Cluster,
@@ -84,21 +78,16 @@ impl Cluster {
         self.local.read(term).await
     }
 
-    /// Waits for the gossip that a node has become a volume's home, which begins a new term.
-    async fn await_home(&self, volume: &str, node: NodeId) -> Result<(), ApiError> {
-        let deadline = Instant::now() + HOME_TIMEOUT;
-        while Instant::now() < deadline {
-            let volume = volume.to_owned();
-            let is_home = move |engine: &Engine| {
-                let mut homes = engine.volumes();
-                homes.any(|home| home.volume == volume && home.node == Some(node))
-            };
-            if self.local.read(is_home).await? {
-                break;
-            }
-            sleep(HOME_POLL_INTERVAL).await;
-        }
-        Ok(())
+    /// The term that a volume has once `node` is its home. The gossip of that term may arrive after the node's reply.
+    async fn term_on(&self, volume: &str, node: NodeId) -> Result<u32, ApiError> {
+        let volume = volume.to_owned();
+        let term = move |engine: &Engine| {
+            let home = engine.volumes().find(|home| home.volume == volume);
+            home.map_or(1, |home| {
+                home.term.saturating_add((home.node != Some(node)).into())
+            })
+        };
+        self.local.read(term).await
     }
 }
 
@@ -381,12 +370,10 @@ impl Restore {
                 &self.progress,
             )
             .await?;
-        if placement.becomes_home {
-            self.cluster
-                .await_home(&volume.name, placement.node)
-                .await?;
-        }
-        let term = self.cluster.term_of(&volume.name).await?;
+        let term = match placement.becomes_home {
+            true => self.cluster.term_on(&volume.name, placement.node).await?,
+            false => self.cluster.term_of(&volume.name).await?,
+        };
         let change = |journal: &mut Journal| {
             if journal.restored.0 != self.manifest.id {
                 journal.restored = (self.manifest.id.clone(), BTreeSet::new());
@@ -426,6 +413,16 @@ impl Restore {
             std::sync::Arc::clone(&cluster.local.handle.roster().borrow()),
             cluster.local.handle.trust().date(),
         );
+        if let Some(command) = self
+            .manifest
+            .ingress
+            .as_ref()
+            .filter(|_| roster.ingress().is_none())
+        {
+            self.result.notes.push(format!(
+                "the ingress settings are not applied; run `{command}` once this cluster replaces the original"
+            ));
+        }
         let present = starling_trust::users::listed(&roster, now);
         for user in &self.manifest.users {
             let request = AddUser {

@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use starling_api::fleet::LabelChange;
 use starling_api::{ApiError, CHAOS_LABEL, NodeView, clipped, codes};
+use starling_engine::addresses::STANDBY_LABEL;
+use starling_gossip::{FAILURE_TIMEOUT_LABEL, LINK_LABEL};
+use starling_placement::items::LABEL_PREFIX;
 use starling_replace::{Durability, replace};
 use starling_sorted::SortedMap;
 use starling_spec::labels;
@@ -44,6 +47,15 @@ pub struct Labels {
     file: PathBuf,
     configured: BTreeMap<String, String>,
     overrides: Arc<tokio::sync::Mutex<Overrides>>,
+}
+
+/// Whether a label of a node is from its users, and describes neither the machine nor the daemon's state.
+pub(super) fn is_from_users(key: &str) -> bool {
+    let own = [LINK_LABEL, FAILURE_TIMEOUT_LABEL, STANDBY_LABEL];
+    !RESERVED.contains(&key)
+        && !own.contains(&key)
+        && !key.starts_with(LABEL_PREFIX)
+        && labels::built_in().all(|it| it != key)
 }
 
 fn merged(

@@ -2,6 +2,8 @@
 
 use rustix::process::Signal;
 use serde_json::json;
+use starling_api::NodeView;
+use starling_placement::subnet::SUBNETS_LABEL;
 
 use super::isolation::site;
 use crate::isolation::Site;
@@ -28,6 +30,8 @@ async fn two_services_have_port_80_beside_the_ingress() {
         let script = format!("ip addr add fd00::{}/64 dev eth0 nodad", machine + 1);
         site.on(machine, &script).await.ok();
     }
+    let has_subnet = |node: &NodeView| node.labels[SUBNETS_LABEL].contains("fd00");
+    site.world.node_when(NODE, "node-0", SOON, has_subnet).await;
     for (name, addresses) in [
         ("wiki", &["192.0.2.60", "fd00::60"][..]),
         ("shop", &["192.0.2.61"]),

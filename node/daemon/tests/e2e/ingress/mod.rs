@@ -10,6 +10,7 @@ mod proxy;
 pub(crate) mod reboots;
 mod routing;
 mod secrets;
+mod shared_settings;
 mod sleep;
 mod task;
 mod wildcards;

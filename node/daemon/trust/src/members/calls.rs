@@ -173,7 +173,12 @@ impl Rule {
             Self::Content(name) => {
                 let copies = engine.volume_copies().chain(engine.older_volume_copies());
                 let copies: Vec<&VolumeCopy> = copies.collect();
-                list_access(*name, &copies, worker, |it| is_home(it) || is_sending(it))
+                let needs = |volume: &str| {
+                    is_home(volume)
+                        || is_sending(volume)
+                        || engine.is_volume_left_to(volume, worker)
+                };
+                list_access(*name, &copies, worker, needs)
             }
             _ => Err(forbidden("change the volumes of other nodes")),
         }

@@ -36,7 +36,8 @@ impl Screen<'_> {
         self.owner.jobs().values().any(is_user)
     }
 
-    /// A home may name its successor. A worker may name itself if it has a copy, or owns or hosts a job with the volume.
+    /// A home may name its successor. A worker may name itself if it has a copy, replaces the home, or owns or hosts a job
+    /// with the volume.
     pub(super) fn may_set_home(&mut self, home: &VolumeHome) -> bool {
         let (from, hash) = (self.from, volume_hash(&home.volume));
         let has_copy = self.volumes.has_copy(&home.volume, from);
@@ -48,9 +49,10 @@ impl Screen<'_> {
             && self.volumes.home(&home.volume) == me
             && !self.volumes.local.is_current(&home.volume)
             && (has_copy || self.owns_user_of(&home.volume));
+        let is_heir = has_copy || self.volumes.is_left_to(&home.volume, from, self.gossip);
         self.speaks_for(&home.volume)
             || is_reminder
-            || (home.node == Some(from) && (has_copy || uses.any(|proof| self.is_valid(proof))))
+            || (home.node == Some(from) && (is_heir || uses.any(|proof| self.is_valid(proof))))
     }
 
     /// The home publishes copies. A holder may withdraw its own, and name it to a home whose disk was restored.

@@ -30,7 +30,8 @@ const FILL_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_UNSTARTABLE: usize = 256;
 
 fn is_unusable(volume: &str, ctx: &Ctx<'_>) -> bool {
-    ctx.volumes.unavailable(volume).is_some() || ctx.volumes.is_on_namesake(volume, ctx.gossip)
+    ctx.volumes.unavailable(volume).is_some()
+        || ctx.volumes.is_on_namesake(volume, ctx.me, ctx.gossip)
 }
 
 impl Host {

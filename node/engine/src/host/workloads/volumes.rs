@@ -92,7 +92,10 @@ impl Host {
         match &start {
             Effect::Start { task, spec, .. }
                 if !ctx.volumes.kept_by(spec).is_empty()
-                    || ctx.volumes.lost_with_namesake(spec, ctx.gossip).is_some()
+                    || ctx
+                        .volumes
+                        .lost_with_namesake(spec, ctx.me, ctx.gossip)
+                        .is_some()
                     || (spec.has_host_paths()
                         && self
                             .jobs_sharing_state(task.job, spec, ctx.volumes)

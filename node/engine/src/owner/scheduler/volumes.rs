@@ -37,6 +37,24 @@ fn is_guarded(spec: &JobSpec) -> bool {
     !spec.volume_copies.is_empty() && !spec.writes_in_minority()
 }
 
+/// Why a job must not start on the new node that has the name to which it is pinned. That node checks this too, but
+/// may get a claim before the table of homes.
+fn lost_by_pinned_node(spec: &JobSpec, ctx: &Ctx<'_>) -> Option<String> {
+    spec.pinned_node().filter(|_| !ctx.volumes.is_empty())?;
+    let meets = |labels| spec.constraints.iter().all(|it| it.met_by(labels));
+    let mut reason = None;
+    for member in ctx.gossip.members().filter(|it| it.state.is_live()) {
+        if member.fixed.is_some_and(|fixed| meets(&fixed.labels)) {
+            // One node with the data suffices.
+            reason = Some(
+                ctx.volumes
+                    .lost_with_namesake(spec, member.node, ctx.gossip)?,
+            );
+        }
+    }
+    reason
+}
+
 impl Scheduler {
     pub(super) fn binding(&self, job: &Job, jobs: &Jobs, ctx: &Ctx<'_>) -> Binding {
         let spec = &*job.spec;
@@ -49,7 +67,7 @@ impl Scheduler {
             let (reason, home) = (ctx.volumes.refusal(name, ctx.now)?, ctx.volumes.get(name)?);
             Some(format!("its volume {name} on {}: {reason}", home.host))
         });
-        if let Some(reason) = refusal {
+        if let Some(reason) = refusal.or_else(|| lost_by_pinned_node(spec, ctx)) {
             return Binding::Apart(reason);
         }
         if let Some(name) = spec
@@ -262,7 +280,7 @@ impl Owner {
         self.scheduler.queue.unblock(|id| {
             let job = jobs.get(id);
             job.is_some_and(|job| {
-                job.spec.binding_volumes().next().is_some() || job.spec.may_have_local_data()
+                job.spec.kept_volumes().next().is_some() || job.spec.may_have_local_data()
             })
         });
         self.abandon_hung_homes(ctx);

@@ -181,7 +181,7 @@ impl Manager<'_> {
             }
             let lost = self
                 .volumes
-                .lost_with_namesake(&spec, self.gossip);
+                .lost_with_namesake(&spec, self.ctx.me, self.gossip);
             let mut gate = lost.map_or(Gate::Open, Gate::Refuse);
             for name in &self.kept_by(&spec) {
                 let next = self.gate(name, (&spec, since), users);

@@ -1,11 +1,14 @@
 //! A service stays with the data in its host paths and anonymous volumes.
 
+use starling_engine::Input;
 use starling_engine::{Command, EventKind, Target};
+use starling_placement::constraint::REPLACES_LABEL;
 use starling_sim::sim::{IMAGE_VOLUME, Options, World};
 use starling_wire::{JobId, JobSpec, NodeId};
 
 use super::host_paths::mounting;
 use super::{HEALTHY, SECOND, complete, formed, replacing};
+use crate::common::with_containers;
 use crate::common::{ask, running};
 use crate::declared::others;
 use crate::volume_copies::event_details;
@@ -279,5 +282,30 @@ fn a_pinned_service_does_not_start_empty_on_its_reinstalled_machine() {
         assert!(!leaves(&mut world, job, home), "{row}");
         ask(&mut world, entry, Command::ForgetVolume(row.into())).unwrap();
         assert!(leaves(&mut world, job, home), "{row}");
+    }
+}
+
+#[test]
+fn a_replacement_runs_a_pinned_service_only_with_its_data() {
+    let named = (mounting("db:/data", 1, HEALTHY), "db");
+    for (mut spec, row) in databases().into_iter().chain([named]) {
+        let (mut world, nodes) = with_containers(1, 3);
+        let (entry, old, new) = (nodes[0], nodes[1], nodes[2]);
+        let name = world.machines[&old].fixed.name.clone();
+        spec.ready = None;
+        spec.constraints
+            .push(format!("name={name}").parse().unwrap());
+        let job = world.submit(entry, spec).unwrap();
+        world.run_for(10 * SECOND);
+        world.lose(old);
+        let mut fixed = world.engine(new).unwrap().gossip().my_fixed().clone();
+        fixed
+            .labels
+            .insert(REPLACES_LABEL.into(), format!("earlier+{name}"));
+        world.input(new, Input::Fixed(fixed));
+        assert!(!leaves(&mut world, job, old), "{row}");
+        ask(&mut world, entry, Command::ForgetVolume(row.into())).unwrap();
+        assert!(leaves(&mut world, job, old), "{row}");
+        assert_eq!(running(&world, job), [new]);
     }
 }

@@ -8,6 +8,7 @@ use starling_backup::manifest::{Job, Manifest, Volume};
 use starling_engine::Engine;
 use starling_engine::declared::name_of;
 use starling_http::Backend as _;
+use starling_placement::constraint::replaced_names;
 use starling_sorted::SortedSet;
 use starling_spec::after::Condition;
 use starling_views::views;
@@ -327,7 +328,7 @@ impl Restore {
         Ok(())
     }
 
-    /// The node of the same name. A volume with a home may also go to another node that can run its jobs.
+    /// The node of the same name, or its replacement. A volume with a home may also go to another node that can run its jobs.
     fn node_for<'n>(&self, volume: &Volume, nodes: &'n [NodeView]) -> Option<&'n NodeView> {
         let users = || {
             self.manifest
@@ -339,13 +340,16 @@ impl Restore {
         let able = nodes.iter().filter(|it| {
             is_live(it) && (volume.kind == VolumeKind::Process || it.containers.is_some())
         });
+        let is_successor = |node: &NodeView| {
+            node.name == volume.node || replaced_names(&node.labels).any(|it| it == volume.node)
+        };
         let able = able.filter(|it| {
-            it.name == volume.node
+            is_successor(it)
                 || volume.has_home && it.id.parse().is_ok_and(|id| self.cluster.is_admin(&id))
         });
         able.max_by_key(|node| {
             (
-                node.name == volume.node,
+                is_successor(node),
                 users()
                     .flat_map(|it| &it.constraints)
                     .all(|it| it.met_by(&node.labels)),
@@ -478,7 +482,7 @@ impl Restore {
     async fn was_restored(&self, placement: &Placement) -> Result<bool, ApiError> {
         let (journal, name) = (self.cluster.local.backups.journal(), &placement.volume.name);
         let (backup, volumes) = &journal.restored;
-        let is_same = journal.terms.get(name) == Some(&self.cluster.term_of(name).await?);
+        let is_same = journal.terms.get(name) >= Some(&self.cluster.term_of(name).await?);
         Ok(*backup == self.manifest.id
             && volumes.contains(&placement.journal_entry())
             && (is_same || self.is_resumed))
