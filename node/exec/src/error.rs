@@ -39,6 +39,14 @@ pub enum RuntimeError {
         "the container {0} has the volume mounted; remove it with `docker rm {0}` on that node"
     )]
     VolumeInUse(String),
+    /// The daemon cannot use the directory of a Podman volume.
+    #[error(
+        "Podman's archives lose the owners of files, and the daemon cannot use the volume's directory instead; run the daemon and Podman as root on the same file system, with a volume that has no driver or options"
+    )]
+    PodmanVolumeHidden,
+    /// Writing to the directory of a volume failed.
+    #[error("cannot write to the volume's directory: {0}")]
+    VolumeDirectory(#[source] io::Error),
     /// The record of a task's anonymous volumes could not be saved or deleted.
     #[error(transparent)]
     VolumeRecord(io::Error),

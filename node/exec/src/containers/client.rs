@@ -157,17 +157,21 @@ impl RuntimeClient {
             .min()
     }
 
+    pub(super) fn is_podman(&self) -> bool {
+        self.facts.engine == PODMAN
+    }
+
     /// Whether the runtime creates a network's bridge on this machine, but only when a container starts.
     pub(super) fn has_lazy_bridges(&self) -> bool {
         let is_local = || self.root.as_deref().is_some_and(Path::exists);
-        self.facts.engine == PODMAN && !self.maps_users && is_local()
+        self.is_podman() && !self.maps_users && is_local()
     }
 
     /// Whether the daemon's firewall and control groups apply to its containers. Podman does not report the name of a
     /// network's bridge.
     pub(super) fn can_isolate(&self) -> bool {
         let has_limits = self.can.cgroups.is_some() && self.can.limit_memory && self.can.limit_pids;
-        has_limits && self.is_beside && self.facts.engine != PODMAN
+        has_limits && self.is_beside && !self.is_podman()
     }
 
     /// Whether the runtime responds to a ping.

@@ -35,6 +35,7 @@ mod output;
 mod own_tags;
 mod pause;
 mod pinned;
+mod podman_volumes;
 mod probe;
 mod provenance;
 mod registries;

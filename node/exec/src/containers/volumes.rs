@@ -1,5 +1,5 @@
 //! Export and import of named volumes as archives. Data passes through a helper container that mounts the volume and is
-//! never started, so the daemon needs no access to the runtime's directories.
+//! never started, so the daemon needs no access to Docker's directories. For Podman, see [`podman_volumes`].
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -21,6 +21,7 @@ use tokio::time::sleep;
 
 use super::Containers;
 use super::client::{RuntimeClient, describe_error, is_missing, request_failed};
+use super::podman_volumes;
 use super::transfer::TRANSFER_IDLE_TIMEOUT;
 use crate::RuntimeError;
 
@@ -95,6 +96,30 @@ impl VolumeHelper {
         };
         docker.create_container(Some(options), body).await?;
         Ok(helper)
+    }
+
+    async fn upload(
+        &self,
+        options: UploadToContainerOptions,
+        archive: BoxStream<'static, Result<Vec<u8>, std::io::Error>>,
+    ) -> Result<(), RuntimeError> {
+        let moved = Arc::new(Notify::new());
+        let moves = Arc::clone(&moved);
+        let archive = archive.inspect(move |_| moves.notify_one());
+        let archive = body_try_stream(archive.map_ok(bytes::Bytes::from));
+        // The runtime responds only after it has received the whole archive.
+        let docker = self.client.docker.clone().with_timeout(TRANSFER_TIMEOUT);
+        let taken = docker.upload_to_container(&self.container, Some(options), archive);
+        let mut taken = std::pin::pin!(taken);
+        loop {
+            tokio::select! {
+                taken = &mut taken => return taken.map_err(request_failed),
+                () = moved.notified() => {}
+                () = sleep(TRANSFER_IDLE_TIMEOUT) => {
+                    return Err(RuntimeError::WriteTimeout(TRANSFER_IDLE_TIMEOUT));
+                }
+            }
+        }
     }
 }
 
@@ -247,6 +272,12 @@ impl Containers {
         let target =
             VolumeHelper::open(Arc::clone(&source.client), (to, &self.shared.node), None).await;
         let target = target.map_err(request_failed)?;
+        if source.client.is_podman() {
+            let from = self.podman_directory(from).await?;
+            let to = self.podman_directory(to).await?;
+            let copied = podman_volumes::copy(&from, &to).await;
+            return copied.map_err(RuntimeError::VolumeDirectory);
+        }
         let docker = source.client.docker.clone().with_timeout(TRANSFER_TIMEOUT);
         let path = format!("/{VOLUME_ROOT}");
         let download = Some(DownloadFromContainerOptions { path });
@@ -293,6 +324,9 @@ impl Containers {
                 Ok(helper) => helper,
                 Err(problem) => return drop(pieces.send(Err(problem)).await),
             };
+            if helper.client.is_podman() {
+                return drop(pieces.send(Err(RuntimeError::PodmanVolumeHidden)).await);
+            }
             let options = DownloadFromContainerOptions {
                 path: format!("/{VOLUME_ROOT}"),
             };
@@ -325,34 +359,29 @@ impl Containers {
         futures::stream::unfold(taken, next).boxed()
     }
 
-    /// Unpacks an archive into a volume, creating the volume if necessary.
+    /// Unpacks an archive into a new or empty volume.
     pub async fn unpack_volume(
         &self,
         name: &str,
         archive: BoxStream<'static, Result<Vec<u8>, std::io::Error>>,
     ) -> Result<(), RuntimeError> {
         let helper = self.open_helper(name).await?;
+        if !helper.client.is_podman() {
+            let options = UploadToContainerOptions {
+                path: "/".to_owned(),
+                ..UploadToContainerOptions::default()
+            };
+            return helper.upload(options, archive).await;
+        }
+        let directory = self.podman_directory(name).await?;
         let options = UploadToContainerOptions {
-            path: "/".to_owned(),
+            path: format!("/{VOLUME_ROOT}"),
+            // By default, Podman gives all files to the container's user.
+            copy_uidgid: Some("false".to_owned()),
             ..UploadToContainerOptions::default()
         };
-        let moved = Arc::new(Notify::new());
-        let moves = Arc::clone(&moved);
-        let archive = archive.inspect(move |_| moves.notify_one());
-        let archive = body_try_stream(archive.map_ok(bytes::Bytes::from));
-        // The runtime responds only after it has received the whole archive.
-        let docker = helper.client.docker.clone().with_timeout(TRANSFER_TIMEOUT);
-        let taken = docker.upload_to_container(&helper.container, Some(options), archive);
-        let mut taken = std::pin::pin!(taken);
-        loop {
-            tokio::select! {
-                taken = &mut taken => return taken.map_err(request_failed),
-                () = moved.notified() => {}
-                () = sleep(TRANSFER_IDLE_TIMEOUT) => {
-                    return Err(RuntimeError::WriteTimeout(TRANSFER_IDLE_TIMEOUT));
-                }
-            }
-        }
+        helper.upload(options, archive).await?;
+        podman_volumes::lift_archive_root(&directory).map_err(RuntimeError::VolumeDirectory)
     }
 }
 
