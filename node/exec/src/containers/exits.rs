@@ -23,6 +23,8 @@ use super::labels::Labels;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The exit code after SIGKILL.
 const KILLED: i32 = 137;
+/// Podman's exit code of a container whose monitor, conmon, has ended without recording one.
+const UNRECORDED: i64 = -1;
 /// Number of polls for state that the runtime may report late.
 const MAX_POLLS: u32 = 5;
 /// Number of polls for the restart of a manually stopped container (five seconds in total).
@@ -248,6 +250,13 @@ pub(super) async fn cause(
     name: &str,
     watched: bool,
 ) -> Result<Cause, Error> {
+    if client.is_podman()
+        && state_of(client, name)
+            .await
+            .is_ok_and(|state| state.exit_code == Some(UNRECORDED))
+    {
+        return Ok(Cause::Runtime);
+    }
     if !client.stops_containers {
         return Ok(Cause::Itself);
     }

@@ -139,10 +139,14 @@ pub(super) fn join(
         host.pid_mode.get_or_insert_with(|| mode.clone());
     }
     if !container.runtime.host_network {
+        // Podman would name the container after its own ID, and resolve that name to 127.0.0.1.
+        if client.is_podman() && body.hostname.is_none() {
+            host.uts_mode.get_or_insert_with(|| mode.clone());
+        }
         host.network_mode = Some(mode);
         (body.exposed_ports, body.domainname) = (None, None);
         // Docker passes the host name on with the network, and refuses another. Podman does neither.
-        body.hostname.take_if(|_| client.facts.engine != "podman");
+        body.hostname.take_if(|_| !client.is_podman());
     }
 }
 

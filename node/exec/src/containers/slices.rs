@@ -39,7 +39,8 @@ pub(super) fn of(is_best_effort: bool, can: Capabilities) -> Option<&'static str
 /// The value of `CgroupParent` for a slice.
 pub(super) fn parent(slice: &str, can: Capabilities) -> String {
     match can.cgroups {
-        Some(CgroupDriver::Cgroupfs) => format!("/{slice}"),
+        // With this driver, Podman refuses a parent whose name ends in `.slice`.
+        Some(CgroupDriver::Cgroupfs) => format!("/{slice}/containers"),
         Some(CgroupDriver::Systemd) | None => slice.to_owned(),
     }
 }
