@@ -232,7 +232,12 @@ async fn a_daemon_that_is_killed_during_a_restore_replaces_the_part_by_the_whole
         runtime.path("data/volumes/copy/_data/table"),
     );
     let restore = world.spawn(0, &arguments);
-    until_true("a part is unpacked", SOON, || table.exists()).await;
+    // With Podman, the files move up when the archive is complete.
+    let staged = runtime.path("data/volumes/copy/_data/volume/table");
+    until_true("a part is unpacked", SOON, || {
+        table.exists() || staged.exists()
+    })
+    .await;
     world.fleet.kill(0, false);
     assert_ne!(crate::world::finish(restore).await.code, 0);
     world.boot(0).await;

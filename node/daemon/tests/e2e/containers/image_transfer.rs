@@ -7,7 +7,7 @@ use starling_testing::skipped;
 
 use super::large_image::LargeImage;
 use super::private_runtime::PrivateRuntime;
-use super::runtime::{ARCH, Runtime, SocketProxy, docker, or_skipped};
+use super::runtime::{ARCH, Kind, Runtime, SocketProxy, docker, or_skipped};
 use crate::disk::SmallDisk;
 use crate::world::{CommandResult, SOON, World, finish, until_true};
 
@@ -163,15 +163,11 @@ async fn an_image_is_pulled_once_survives_the_loss_of_its_source_and_is_evicted_
     until_true("the image has arrived", SOON, || has(&image)).await;
     let job = world.first_job(3).await;
     crate::world::all_succeeded_once(&world.over(3, &job).await, 12);
-    let loads = [
-        "events",
-        "--since",
-        "1h",
-        "--until",
-        "0s",
-        "--filter",
-        "event=load",
-    ];
+    let load = match Kind::under_test() {
+        Kind::Installed | Kind::Docker29 => "event=load",
+        Kind::Podman => "event=loadfromarchive",
+    };
+    let loads = ["events", "--since", "1h", "--until", "0s", "--filter", load];
     let loads = second.docker(&loads).unwrap();
     assert_eq!(loads.lines().count(), 1, "{loads}");
     // The next image does not fit into the cache beside the first.

@@ -4,9 +4,15 @@ use serde_json::json;
 
 use super::names::machines;
 use super::private_runtime::PrivateRuntime;
+use super::runtime::is_skipped_on_podman;
 use crate::isolation::{self, Site};
 
 pub(super) async fn site(nodes: usize) -> Option<(Site, Vec<PrivateRuntime>)> {
+    if is_skipped_on_podman(
+        "Podman does not report the bridges that an isolated project's firewall needs",
+    ) {
+        return None;
+    }
     let wires = isolation::network(nodes)?;
     let (world, runtimes) = machines(&wires, nodes, &isolation::FLAGS).await?;
     let image = PrivateRuntime::job("").image;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::names::machines;
-use super::runtime::Runtime;
+use super::runtime::{Runtime, is_skipped_on_podman};
 use crate::partitions::wires;
 use crate::world::{CommandResult, SOON, World, until};
 
@@ -252,10 +252,12 @@ async fn services_reach_all_replicas_of_their_own_project_and_only_while_they_ar
     assert_eq!(run(ask).await, "prod db-0\nprod db-1\n");
     let each = "for ip in $(nslookup -type=a all.prod.svc.cluster.local | sed -n '/^Name/,$s/^Address: //p'); do nc $ip 80 </dev/null; done | sort";
     assert_eq!(run(each).await, "prod db-0\nprod db-1\n");
-    assert_eq!(
-        run("hostname -f").await,
-        "db-0.all.default.svc.cluster.local\n"
-    );
+    if !is_skipped_on_podman("Podman ignores a container's domain name") {
+        assert_eq!(
+            run("hostname -f").await,
+            "db-0.all.default.svc.cluster.local\n"
+        );
+    }
     let records = run("nslookup -type=srv _sql._tcp.all.prod.svc.cluster.local").await;
     assert!(
         records.contains("80 db-1.all.prod.svc.cluster.local"),

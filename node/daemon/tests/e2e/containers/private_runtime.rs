@@ -1,4 +1,4 @@
-//! A private Docker daemon that a test can stop and restart.
+//! A private container runtime that a test can stop and restart.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -7,13 +7,20 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use starling_api::{JobRequest, PullPolicy};
 
-use super::runtime::{ARCH, archive, docker, image_folder, or_skipped, run};
+use super::runtime::{ARCH, Kind, archive, docker, image_folder, or_skipped, run};
 use crate::world::{SOON, is_root, temp_dir, until};
 
 /// The image of these tests.
 const IMAGE: &str = "starling-e2e-own:1";
 
-/// A Docker daemon in a temporary directory. Dropping it removes its containers.
+fn program() -> &'static str {
+    match Kind::under_test() {
+        Kind::Installed | Kind::Docker29 => "dockerd",
+        Kind::Podman => "podman",
+    }
+}
+
+/// A container runtime in a temporary directory. Dropping it removes its containers.
 pub(super) struct PrivateRuntime {
     directory: tempfile::TempDir,
     child: Option<Child>,
@@ -23,7 +30,7 @@ pub(super) struct PrivateRuntime {
 }
 
 impl PrivateRuntime {
-    /// Starts a runtime with the test image and additional `dockerd` flags.
+    /// Starts a runtime with the test image and additional `dockerd` flags, which Podman does not get.
     pub(super) async fn with(flags: &[&'static str]) -> Option<Self> {
         Self::on(flags, None).await
     }
@@ -67,7 +74,7 @@ impl PrivateRuntime {
         if !is_root() {
             return Err("a private container runtime needs root".to_owned());
         }
-        run("unshare", &["--net", "dockerd", "--version"])?;
+        run("unshare", &["--net", program(), "--version"])?;
         let mut runtime = Self {
             directory: temp_dir(),
             child: None,
@@ -101,16 +108,12 @@ impl PrivateRuntime {
     }
 
     pub(super) fn start(&mut self) -> Result<(), String> {
-        let problem = |error: std::io::Error| format!("dockerd: {error}");
-        // Otherwise dockerd would read the machine's configuration.
-        std::fs::write(self.path("c.json"), "{}").map_err(problem)?;
+        let problem = |error: std::io::Error| format!("{}: {error}", program());
         let log = File::options()
             .create(true)
             .append(true)
             .open(self.path("log"))
             .map_err(problem)?;
-        // Otherwise dockerd would wait for the containerd of a killed predecessor.
-        let _ = std::fs::remove_file(self.path("exec/containerd/containerd.pid"));
         // Use another network namespace, because the bridge has the same name as that of the machine's runtime.
         let mut command = match &self.network {
             None => Command::new("unshare"),
@@ -118,19 +121,14 @@ impl PrivateRuntime {
         };
         let network = self.network.as_ref();
         let network = network.map_or_else(String::new, |file| format!("={}", file.display()));
+        command.arg(format!("--net{network}")).arg(program());
+        match Kind::under_test() {
+            Kind::Installed | Kind::Docker29 => {
+                self.configure_docker(&mut command).map_err(problem)?
+            }
+            Kind::Podman => self.configure_podman(&mut command),
+        }
         let child = command
-            .arg(format!("--net{network}"))
-            .args(["dockerd", "--config-file"])
-            .arg(self.path("c.json"))
-            .arg("--data-root")
-            .arg(self.path("data"))
-            .arg("--exec-root")
-            .arg(self.path("exec"))
-            .arg("--pidfile")
-            .arg(self.path("pid"))
-            .args(["-H", &self.socket(), "--storage-driver", "vfs"])
-            .args(["--iptables=false", "--ip-masq=false"])
-            .args(&self.flags)
             .stdin(Stdio::null())
             .stdout(log.try_clone().map_err(problem)?)
             .stderr(log)
@@ -138,6 +136,42 @@ impl PrivateRuntime {
             .map_err(problem)?;
         self.child = Some(child);
         Ok(())
+    }
+
+    fn configure_docker(&self, dockerd: &mut Command) -> std::io::Result<()> {
+        // Otherwise dockerd would read the machine's configuration.
+        std::fs::write(self.path("c.json"), "{}")?;
+        // Otherwise dockerd would wait for the containerd of a killed predecessor.
+        let _ = std::fs::remove_file(self.path("exec/containerd/containerd.pid"));
+        dockerd
+            .arg("--config-file")
+            .arg(self.path("c.json"))
+            .arg("--data-root")
+            .arg(self.path("data"))
+            .arg("--exec-root")
+            .arg(self.path("exec"))
+            .arg("--pidfile")
+            .arg(self.path("pid"))
+            .args(["-H", &self.socket(), "--iptables=false", "--ip-masq=false"])
+            .args(&self.flags);
+        // This driver works on any file system, but it would disable the containerd store.
+        if Kind::under_test() == Kind::Installed {
+            dockerd.args(["--storage-driver", "vfs"]);
+        }
+        Ok(())
+    }
+
+    fn configure_podman(&self, podman: &mut Command) {
+        podman
+            .arg("--root")
+            .arg(self.path("data"))
+            .arg("--runroot")
+            .arg(self.path("run"))
+            .arg("--tmpdir")
+            .arg(self.path("exec"))
+            .arg("--network-config-dir")
+            .arg(self.path("networks"))
+            .args(["system", "service", "--time", "0", &self.socket()]);
     }
 
     pub(super) fn docker(&self, args: &[&str]) -> Result<String, String> {

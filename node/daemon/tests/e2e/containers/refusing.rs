@@ -3,7 +3,7 @@
 use starling_api::{JobRequest, PullPolicy, RestartPolicy, TaskState, VerdictView};
 
 use super::running::in_container;
-use super::runtime::{ARCH, Runtime, none_left, taken_port};
+use super::runtime::{ARCH, Kind, Runtime, is_skipped_on_podman, none_left, taken_port};
 use crate::world::World;
 
 /// Submits a job that cannot start, and returns the failure reason.
@@ -65,6 +65,9 @@ async fn a_container_that_cannot_start_reports_why_and_leaves_nothing() {
         ),
     ];
     for (job, part) in cases {
+        if !job.volumes.is_empty() && is_skipped_on_podman("Podman creates a missing host path") {
+            continue;
+        }
         let reason = why_not(&world, &job).await;
         assert!(reason.contains(part), "{part}: {reason}");
         none_left(&node).await;
@@ -129,10 +132,14 @@ async fn a_node_without_a_runtime_gets_no_containers() {
             node.containers.is_some()
         })
         .await;
-    assert_eq!(node.labels.get("containers"), Some(&"docker".to_owned()));
+    let engine = match Kind::under_test() {
+        Kind::Installed | Kind::Docker29 => "docker",
+        Kind::Podman => "podman",
+    };
+    assert_eq!(node.labels.get("containers"), Some(&engine.to_owned()));
     let table = world.cli(0, &["nodes"]).await.ok();
     assert!(
-        table.contains("CONTAINERS") && table.contains("docker "),
+        table.contains("CONTAINERS") && table.contains(&format!("{engine} ")),
         "{table}"
     );
     let page = world.cli(0, &["inspect", "node-1"]).await.ok();

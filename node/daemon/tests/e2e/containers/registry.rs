@@ -230,15 +230,15 @@ async fn outdated_lists_exactly_the_changed_images_and_a_pull_deploys_them() {
     registry.push("web", [2, 1], WORKS);
     registry.push("db", [1, 2], WORKS);
     registry.push("api", [2, 2], "exit 1");
-    let images = registry
-        .images()
-        .into_iter()
-        .collect::<std::collections::BTreeSet<_>>();
     assert_eq!(outdated(&world).await, ["api outdated", "web outdated"]);
-    assert!(
-        registry.images().iter().all(|it| images.contains(it)),
-        "a check downloads nothing"
-    );
+    // The containerd store gives the unchanged image of `db` a second ID, that of its new index.
+    for image in registry.images() {
+        let variables = docker(&["inspect", "--format", "{{.Config.Env}}", &image]).unwrap();
+        assert!(
+            variables.contains("VERSION=v1"),
+            "a check has downloaded {variables}"
+        );
+    }
     let pulled = world.cli(0, &["apply", "--pull", "-f", &file]).await;
     assert!(
         pulled.code == 1

@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use starling_api::{JobRequest, TaskState};
 
 use super::private_runtime::PrivateRuntime;
+use super::runtime::is_skipped_on_podman;
 use crate::world::{SOON, World, until};
 
 /// A job that records its starts, exits with `code` on SIGTERM, and exits with 0 once the file `go` exists.
@@ -48,9 +49,17 @@ async fn assert_succeeds(world: &World, job: &str, moves: u32) {
     assert_eq!(task.moves, moves, "{task:?}");
 }
 
+/// Starts a runtime whose containers stop with it.
+async fn runtime_without_live_restore() -> Option<PrivateRuntime> {
+    if is_skipped_on_podman("Podman's containers always outlive its service") {
+        return None;
+    }
+    PrivateRuntime::with(&[]).await
+}
+
 /// The job has no retries, so it only runs again if the task counts as lost rather than failed or succeeded.
 async fn assert_lost_with_runtime(code: i32, signal: Signal) {
-    let Some(mut own) = PrivateRuntime::with(&[]).await else {
+    let Some(mut own) = runtime_without_live_restore().await else {
         return;
     };
     let world = World::with(1, &["--docker-host", &own.socket()]).await;
@@ -85,7 +94,7 @@ async fn exit_code_zero_after_a_runtime_crash_is_not_success() {
 /// No daemon sees the container exit. The next daemon finds exit code 0 in a restarted runtime.
 #[tokio::test]
 async fn a_container_stopped_with_its_runtime_while_the_daemon_was_down_is_rescheduled() {
-    let Some(mut own) = PrivateRuntime::with(&[]).await else {
+    let Some(mut own) = runtime_without_live_restore().await else {
         return;
     };
     let mut world = World::with(1, &["--docker-host", &own.socket()]).await;

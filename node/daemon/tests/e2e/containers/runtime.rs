@@ -23,6 +23,37 @@ pub(crate) const ARCH: &str = if cfg!(target_arch = "aarch64") {
 /// Docker's default socket.
 const SOCKET: &str = "/var/run/docker.sock";
 
+/// The runtime at [`SOCKET`]. Private runtimes are of the same kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// The machine's own Docker.
+    Installed,
+    /// Docker 29 with the containerd store.
+    Docker29,
+    Podman,
+}
+
+impl Kind {
+    /// `.ci/with-runtime` names the runtime that it has started.
+    pub(crate) fn under_test() -> Self {
+        match std::env::var("STARLING_TEST_RUNTIME").as_deref() {
+            Err(_) => Self::Installed,
+            Ok("docker-29") => Self::Docker29,
+            Ok("podman-5") => Self::Podman,
+            Ok(other) => panic!("STARLING_TEST_RUNTIME names the unknown runtime {other}"),
+        }
+    }
+}
+
+/// Whether the runtime is Podman, for which a test is skipped because of this `limit`.
+pub(crate) fn is_skipped_on_podman(limit: &str) -> bool {
+    let is_podman = Kind::under_test() == Kind::Podman;
+    if is_podman {
+        eprintln!("skipped: {limit}");
+    }
+    is_podman
+}
+
 /// The container runtime, with an image for one test. Dropping it removes the image and any containers that a failed
 /// test left.
 pub(crate) struct Runtime {
@@ -125,10 +156,9 @@ pub(super) fn remove_own_tags(image: &str) {
         image,
     ])
     .unwrap_or_default();
-    for tag in tags
-        .split_whitespace()
-        .filter(|tag| tag.starts_with("localhost/starling-"))
-    {
+    // Podman also puts `localhost/` before the name of a loaded image.
+    let is_own = |tag: &&str| tag.starts_with("localhost/starling-") && !tag.ends_with(image);
+    for tag in tags.split_whitespace().filter(is_own) {
         let _ = docker(&["rmi", tag]);
     }
 }

@@ -3,7 +3,7 @@
 use starling_api::{HealthRequest, HealthState, JobRequest, RestartPolicy, TaskState};
 
 use super::running::in_container;
-use super::runtime::{Runtime, docker, none_left};
+use super::runtime::{Kind, Runtime, docker, none_left};
 use crate::world::{SOON, World, until};
 
 fn checked(runtime: &Runtime, script: &str, check: &str) -> JobRequest {
@@ -63,9 +63,15 @@ async fn health_checks_survive_a_daemon_crash_and_an_unhealthy_task_fails() {
     let task = &finished.tasks[0];
     assert_eq!((task.state, task.attempts), (TaskState::Failed, 2));
     let reason = task.reason.as_deref().unwrap();
+    // Podman records the code 1 for every failed check.
+    let code = if Kind::under_test() == Kind::Podman {
+        1
+    } else {
+        5
+    };
     assert_eq!(
         reason,
-        "unhealthy: health check exited with code 5: nothing there"
+        format!("unhealthy: health check exited with code {code}: nothing there")
     );
     none_left(&node).await;
     runtime.end(world).await;

@@ -1,6 +1,7 @@
 //! A container's volume is exported while the container writes to it, and imported again.
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt as _, chown};
 
 use starling_api::{JobDetail, JobRequest};
 
@@ -27,6 +28,9 @@ async fn a_container_is_paused_for_a_consistent_archive() {
     until_true("the container writes", SOON, || written() > 0).await;
     let sparse = fs::File::create(data("db").join("sparse")).unwrap();
     sparse.set_len(3 << 20).unwrap();
+    for path in ["", "sparse"] {
+        chown(data("db").join(path), Some(70), Some(71)).unwrap();
+    }
 
     let root = world.root().display().to_string();
     let file = format!("{root}/db.tar");
@@ -45,6 +49,20 @@ async fn a_container_is_paused_for_a_consistent_archive() {
         fs::read(data("clone").join("sparse")).unwrap().len(),
         3 << 20
     );
+    // The second import copies the data of the first to a leftover.
+    let again = ["volume", "import", "clone", &file, "--force"];
+    world.cli(0, &again).await.ok();
+    let volumes = runtime.docker(&["volume", "ls", "--quiet"]).unwrap();
+    let leftover = volumes
+        .lines()
+        .find(|name| name.starts_with("clone.before-"));
+    for volume in ["clone", leftover.unwrap()] {
+        assert_consistent(&data(volume));
+        for path in ["", "sparse"] {
+            let file = fs::metadata(data(volume).join(path)).unwrap();
+            assert_eq!((file.uid(), file.gid()), (70, 71), "{volume}/{path}");
+        }
+    }
     world.cli(0, &["stop", "db"]).await.ok();
     world.over(0, "db").await;
     runtime.is_empty().await;
