@@ -81,6 +81,8 @@ mod tasks;
 mod tracked_job;
 mod transfer_measured;
 mod tutorial;
+#[path = "../common/tutorial_steps.rs"]
+mod tutorial_steps;
 mod updates;
 mod users;
 mod views;

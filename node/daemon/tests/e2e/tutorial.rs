@@ -14,6 +14,7 @@ use starling_testing::has_programs;
 use tokio::process::Command;
 
 use crate::partitions::wires;
+use crate::tutorial_steps::{Step, responses, steps};
 use crate::world::{EXE, SOON, World, finish, start, until};
 
 pub(crate) const NODES: usize = 3;
@@ -22,43 +23,6 @@ const ADDRESS: &str = "192.0.2.50";
 /// The configuration that both tutorials give each node.
 pub(crate) const FLAGS: [&str; 5] = ["--ingress", "--acme", "off", "--ingress-address", ADDRESS];
 const PROGRAMS: [&str; 4] = ["restic", "redis-server", "python3", "curl"];
-
-/// A block of commands, with its directive and the output that the page shows for it.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Step {
-    directive: Option<String>,
-    commands: String,
-    output: String,
-}
-
-fn steps(page: &str) -> Vec<Step> {
-    let mut steps: Vec<Step> = Vec::new();
-    let mut directive = None;
-    let mut lines = page.lines();
-    while let Some(line) = lines.next() {
-        if let Some(comment) = line.strip_prefix("<!-- test: ") {
-            directive = Some(comment.trim_end_matches(" -->").to_owned());
-        } else if let Some(language) = line.strip_prefix("```") {
-            let body: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
-            match language {
-                "sh" => steps.push(Step {
-                    directive: directive.take(),
-                    commands: body.join("\n"),
-                    output: String::new(),
-                }),
-                "text" => steps.last_mut().unwrap().output = body.join("\n"),
-                other => panic!("the tutorial has a block of the unknown kind `{other}`"),
-            }
-        }
-    }
-    steps
-}
-
-/// The responses of the app. Other output contains IDs and times, so it cannot be compared.
-fn responses(output: &str) -> Vec<&str> {
-    let lines = output.lines();
-    lines.filter(|line| line.starts_with("visits: ")).collect()
-}
 
 /// Runs commands in a shell on a node, and returns their standard output.
 async fn shell_on(world: &World, network: &TestNetwork, at: usize, commands: &str) -> String {

@@ -9,15 +9,25 @@ use std::time::{Duration, Instant};
 
 use data_encoding::BASE64;
 
-use crate::package;
+use crate::{package, required_path, source};
 
 /// Timeout for any guest operation. Guests are emulated, so they are many times slower than the host.
 const GUEST_TIMEOUT: Duration = Duration::from_secs(300);
+const AGENT_UNIT: &str = "[Unit]\nAfter=basic.target dbus.service\nDefaultDependencies=no\n\
+                          [Service]\nExecStart=/usr/local/sbin/guest-agent\n";
+
 /// The files of one test's guests, and the network link between them.
 pub(crate) struct Lab {
     directory: tempfile::TempDir,
     kernel: PathBuf,
-    root: PathBuf,
+    root: Root,
+}
+
+/// The root file system of the guests.
+enum Root {
+    Initramfs(PathBuf),
+    /// Each guest writes to its own snapshot of this image.
+    Disk(PathBuf),
 }
 
 /// A virtual machine. Dropping it powers it off and, if the test failed, prints its console.
@@ -35,6 +45,56 @@ pub(crate) struct CommandResult {
     pub(crate) text: String,
 }
 
+/// Creates a directory whose subdirectory `over` has the files that a guest needs in addition to its root.
+fn overlay(prepare: impl FnOnce(&Path)) -> Option<tempfile::TempDir> {
+    let deb = package(".deb")?;
+    let directory = tempfile::tempdir().unwrap();
+    let home = directory.path().join("over/home/ann");
+    fs::create_dir_all(&home).unwrap();
+    fs::copy(&deb, home.join(deb.file_name().unwrap())).unwrap();
+    prepare(&home);
+    let programs = directory.path().join("over/usr/local/sbin");
+    fs::create_dir_all(&programs).unwrap();
+    fs::copy(source(".ci/guest-agent"), programs.join("guest-agent")).unwrap();
+    Some(directory)
+}
+
+fn kernel_in(root: &Path) -> PathBuf {
+    let boot = fs::read_dir(root.join("boot")).unwrap();
+    let mut boot = boot.map(|entry| entry.unwrap().path());
+    let is_kernel = |path: &PathBuf| path.to_str().is_some_and(|path| path.contains("/vmlinuz"));
+    boot.find(is_kernel).expect("a kernel")
+}
+
+impl Root {
+    fn qemu_arguments(&self) -> Vec<String> {
+        match self {
+            Self::Initramfs(archive) => vec!["-initrd".into(), archive.display().to_string()],
+            Self::Disk(image) => vec![
+                "-drive".into(),
+                format!(
+                    "id=root,if=none,format=raw,snapshot=on,file={}",
+                    image.display()
+                ),
+                "-device".into(),
+                "nvme,drive=root,serial=root".into(),
+            ],
+        }
+    }
+
+    const fn kernel_arguments(&self) -> &'static str {
+        match self {
+            Self::Initramfs(_) => "rdinit=/sbin/init",
+            // The agent configures the network, and no device manager would report the serial port.
+            Self::Disk(_) => {
+                "root=/dev/nvme0n1 rw rootwait systemd.wants=guest-agent.service systemd.mask=systemd-networkd.service \
+                 systemd.mask=systemd-networkd.socket \
+                 systemd.mask=systemd-networkd-wait-online.service systemd.mask=serial-getty@ttyS0.service"
+            }
+        }
+    }
+}
+
 impl Lab {
     /// Builds a root file system that contains the package. Returns `None` if there is no package.
     pub(crate) fn open() -> Option<Self> {
@@ -43,26 +103,9 @@ impl Lab {
 
     /// Like [`Self::open`]. `prepare` may change the home directory, which has the package.
     pub(crate) fn with_files(prepare: impl FnOnce(&Path)) -> Option<Self> {
-        let deb = package(".deb")?;
-        let variable = |name: &str| {
-            let value = std::env::var_os(name).map(PathBuf::from);
-            value.unwrap_or_else(|| panic!("{name} is not set; `.ci/run` sets it"))
-        };
-        let directory = tempfile::tempdir().unwrap();
-        let home = directory.path().join("over/home/ann");
-        fs::create_dir_all(&home).unwrap();
-        fs::copy(&deb, home.join(deb.file_name().unwrap())).unwrap();
-        prepare(&home);
-        let programs = directory.path().join("over/usr/local/sbin");
-        fs::create_dir_all(&programs).unwrap();
-        let agent = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.ci/guest-agent");
-        fs::copy(agent, programs.join("guest-agent")).unwrap();
-        let boot = fs::read_dir(variable("STARLING_TEST_KERNEL").join("boot")).unwrap();
-        let mut boot = boot.map(|entry| entry.unwrap().path());
-        let is_kernel =
-            |path: &PathBuf| path.to_str().is_some_and(|path| path.contains("/vmlinuz"));
-        let kernel = boot.find(is_kernel).expect("a kernel");
-        let base = variable("STARLING_GUEST_ROOT");
+        let directory = overlay(prepare)?;
+        let kernel = kernel_in(&required_path("STARLING_TEST_KERNEL"));
+        let base = required_path("STARLING_GUEST_ROOT");
         let root = directory.path().join("root.cpio");
         let script = "(cat \"$1\" && cd over && find . | cpio --quiet -o -H newc) >root.cpio";
         let made = Command::new("sh")
@@ -74,7 +117,29 @@ impl Lab {
         Some(Self {
             directory,
             kernel,
-            root,
+            root: Root::Initramfs(root),
+        })
+    }
+
+    /// Like [`Self::open`], with Debian 13, its kernel and Docker.
+    pub(crate) fn with_docker() -> Option<Self> {
+        let directory = overlay(|_| {})?;
+        let units = directory.path().join("over/etc/systemd/system");
+        fs::create_dir_all(&units).unwrap();
+        fs::write(units.join("guest-agent.service"), AGENT_UNIT).unwrap();
+        let base = required_path("STARLING_MACHINE_ROOT");
+        let script = "mkdir merged && mount -t overlay -o \"lowerdir=over:$1\" overlay merged && \
+                      mkfs.ext4 -q -d merged disk 4G";
+        let made = Command::new("unshare")
+            .args(["--mount", "sh", "-c", script, "sh"])
+            .arg(&base)
+            .current_dir(directory.path())
+            .status();
+        assert!(made.unwrap().success());
+        Some(Self {
+            kernel: kernel_in(&base),
+            root: Root::Disk(directory.path().join("disk")),
+            directory,
         })
     }
 
@@ -84,8 +149,9 @@ impl Lab {
         let (console, port) = (at("console"), at("port"));
         let cable = self.directory.path().join("cable");
         let end = if number == 1 { "on" } else { "off" };
+        let root = self.root.kernel_arguments();
         let line = format!(
-            "console=ttyS0 rdinit=/sbin/init quiet systemd.show_status=0 mitigations=off guest.name={name} \
+            "console=ttyS0 {root} quiet systemd.show_status=0 mitigations=off guest.name={name} \
              guest.address=10.0.0.{number}/24"
         );
         let qemu = Command::new("qemu-system-x86_64")
@@ -96,11 +162,12 @@ impl Lab {
                 "none",
                 "-no-reboot",
             ])
+            // Newer processors are slower to emulate.
             .args([
                 "-machine",
                 "q35",
                 "-cpu",
-                "max",
+                "Nehalem",
                 "-accel",
                 "tcg,thread=multi",
             ])
@@ -120,8 +187,7 @@ impl Lab {
             ))
             .arg("-kernel")
             .arg(&self.kernel)
-            .arg("-initrd")
-            .arg(&self.root)
+            .args(self.root.qemu_arguments())
             .args(["-append", &line])
             .stdin(Stdio::null())
             .stdout(Stdio::null())

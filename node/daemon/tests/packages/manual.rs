@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::guest::{Guest, Lab};
+use crate::source;
 
 #[derive(Debug, PartialEq, Eq)]
 struct Block {
@@ -36,17 +37,13 @@ fn blocks(page: &str) -> Vec<Block> {
     found
 }
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
-}
-
 /// The installation page, which must run first, and all other pages.
 fn pages() -> (PathBuf, Vec<PathBuf>) {
-    let docs = root().join("docs");
+    let docs = source("docs");
     let first = docs.join("start/installing.md");
     let mut others = starling_testing::pages(&docs);
     others.retain(|page| *page != first);
-    others.push(root().join("README.md"));
+    others.push(source("README.md"));
     others.sort();
     (first, others)
 }
