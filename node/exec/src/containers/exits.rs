@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The exit code after SIGKILL.
 const KILLED: i32 = 137;
 /// Podman's exit code of a container whose monitor, conmon, has ended without recording one.
-const UNRECORDED: i64 = -1;
+const UNRECORDED: i32 = -1;
 /// Number of polls for state that the runtime may report late.
 const MAX_POLLS: u32 = 5;
 /// Number of polls for the restart of a manually stopped container (five seconds in total).
@@ -87,6 +87,11 @@ pub(super) struct Exit {
 }
 
 impl Exit {
+    /// Whether the runtime does not know how the container has ended.
+    pub(super) fn is_unrecorded(self, client: &RuntimeClient) -> bool {
+        client.is_podman() && self.code == UNRECORDED
+    }
+
     /// The corresponding task outcome.
     pub(super) const fn outcome(self) -> Outcome {
         match self.code {
@@ -250,13 +255,6 @@ pub(super) async fn cause(
     name: &str,
     watched: bool,
 ) -> Result<Cause, Error> {
-    if client.is_podman()
-        && state_of(client, name)
-            .await
-            .is_ok_and(|state| state.exit_code == Some(UNRECORDED))
-    {
-        return Ok(Cause::Runtime);
-    }
     if !client.stops_containers {
         return Ok(Cause::Itself);
     }

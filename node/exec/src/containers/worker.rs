@@ -335,6 +335,9 @@ impl Worker {
             if let Some(outcome) = self.stop_outcome.take() {
                 return outcome;
             }
+            if exit.is_unrecorded(&client) {
+                return Outcome::Lost;
+            }
             match exits::cause(&client, &self.name, watched).await {
                 Ok(Cause::Itself) => return exit.outcome(),
                 Ok(Cause::Runtime) => return Outcome::Lost,

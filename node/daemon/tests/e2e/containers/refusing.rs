@@ -143,7 +143,10 @@ async fn a_node_without_a_runtime_gets_no_containers() {
         "{table}"
     );
     let page = world.cli(0, &["inspect", "node-1"]).await.ok();
-    assert!(page.contains("docker ") && page.contains(ARCH), "{page}");
+    assert!(
+        page.contains(&format!("{engine} ")) && page.contains(ARCH),
+        "{page}"
+    );
     let page = world.cli(1, &["inspect", "node-0"]).await.ok();
     let none = |line: &str| line.starts_with("containers ") && line.ends_with(" none");
     assert!(page.lines().any(none), "{page}");

@@ -56,12 +56,23 @@ fn node(lan: &Lan, machine: Machine) -> Result<NodeView, String> {
     node.ok_or_else(|| format!("{} is not listed", machine.name))
 }
 
+fn await_label(lan: &Lan, machine: Machine) {
+    until("the label has spread", || {
+        let labels = node(lan, machine)?.labels;
+        match labels.get("disk").is_some_and(|disk| disk == "big") {
+            true => Ok(()),
+            false => Err(format!("{labels:?}")),
+        }
+    });
+}
+
 #[test]
 #[ignore = "boots four machines"]
 fn a_new_machine_gets_the_labels_jobs_and_volumes_of_a_dead_one() {
     let Some(lan) = cluster::form() else { return };
     let [attic, cellar, garage] = MACHINES;
     lan.run(attic, "starling nodes label garage disk=big");
+    await_label(&lan, garage);
     lan.run(attic, SERVICES);
     write(&lan, "notes", "backed-up");
     // Copies go only to nodes that could run the job.
@@ -97,6 +108,5 @@ fn a_new_machine_gets_the_labels_jobs_and_volumes_of_a_dead_one() {
     for volume in ["notes", "photos"] {
         assert_eq!(cluster::home_of(&lan, attic, volume), SHED.name);
     }
-    let labels = node(&lan, SHED).unwrap().labels;
-    assert_eq!(labels.get("disk").map(String::as_str), Some("big"));
+    await_label(&lan, SHED);
 }
