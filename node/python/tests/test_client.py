@@ -183,3 +183,20 @@ def test_a_users_token_works_over_tls_with_pinned_keys(shared, monkeypatch):
         client.submit(["true"], project="bank")
     with pytest.raises(starling.TransportError, match="not that of a node in the token"):
         starling.Client(token=f"{secret},{'0' * 52}@{address}").request("GET", "/v1/nodes")
+
+
+def test_a_request_waits_while_the_daemon_reloads(shared, tmp_path, monkeypatch):
+    marker, client = tmp_path / "reload", starling.Client(data_dir=tmp_path)
+
+    def finish_reload(_seconds):
+        (tmp_path / "api.sock").symlink_to(shared.nodes[0].dir / "api.sock")
+        marker.unlink()
+
+    monkeypatch.setattr(_transport.time, "sleep", finish_reload)
+    for text, modified in (("the reload failed", None), ("", (0, 0))):
+        marker.write_text(text)
+        os.utime(marker, modified)
+        with pytest.raises(starling.TransportError, match="starling up"):
+            client.request("GET", "/v1/nodes")
+    marker.touch()
+    assert client.request("GET", "/v1/nodes")["items"]

@@ -23,6 +23,11 @@ CONNECT_TIMEOUT = 5.0
 READ_TIMEOUT = 45.0
 # Seconds for which executors and pools retry a request. This covers the failover of a job's owner.
 RETRY_TIMEOUT = 90.0
+# Maximum wait for a daemon that is reloading, and the interval between attempts.
+RELOAD_TIMEOUT = 30.0
+RELOAD_POLL_INTERVAL = 0.02
+# Age at which the file `reload` counts as left by a daemon that did not start again.
+MAX_RELOAD_AGE = 60.0
 MAX_SOCKET_PATH = 107
 MAX_ERROR_SIZE = 1 << 20
 # A token from `starling user add`: PREFIX SECRET,NODE@ADDRESS+ADDRESS,...
@@ -105,7 +110,7 @@ class Endpoint:
             return self._connect_tls()
         try:
             if isinstance(self.address, Path):
-                return _connect_unix(self.address)
+                return _connect_after_reload(self.address)
             return socket.create_connection(self.address, CONNECT_TIMEOUT)
         except OSError as error:
             remedy = "start it with `starling up`, or set STARLING_DATA_DIR or STARLING_API"
@@ -159,6 +164,28 @@ def _node_id(certificate: bytes) -> str | None:
     if not fields.startswith(ED25519_PREFIX):
         return None
     return base64.b32encode(fields[len(ED25519_PREFIX) :][:32]).rstrip(b"=").translate(TO_NODE_ALPHABET).decode()
+
+
+def _is_reloading(path: Path) -> bool:
+    """During a reload, the daemon's socket is closed, and the file `reload` beside it is empty."""
+    try:
+        marker = path.with_name("reload").stat()
+    except OSError:
+        return False
+    return marker.st_size == 0 and time.time() - marker.st_mtime < MAX_RELOAD_AGE
+
+
+def _connect_after_reload(path: Path) -> socket.socket:
+    deadline = time.monotonic() + RELOAD_TIMEOUT
+    while True:
+        # Checked first, because a reload can end just after the attempt has failed.
+        was_reloading = _is_reloading(path)
+        try:
+            return _connect_unix(path)
+        except (FileNotFoundError, ConnectionRefusedError):
+            if not (was_reloading or _is_reloading(path)) or time.monotonic() > deadline:
+                raise
+        time.sleep(RELOAD_POLL_INTERVAL)
 
 
 def _connect_unix(path: Path) -> socket.socket:
