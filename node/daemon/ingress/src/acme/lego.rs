@@ -9,6 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
+use jiff::Timestamp;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::geteuid;
 use sha2::{Digest as _, Sha256};
@@ -63,8 +64,12 @@ enum LegoError {
         "Let's Encrypt issues only for public names; use a domain of yours, or set `acme` to a private certificate authority"
     )]
     PrivateName,
-    #[error("lego failed: {0}")]
-    Failed(String),
+    #[error("lego failed: {message}")]
+    Failed {
+        message: String,
+        /// The delay that the CA has asked for in seconds, or 0.
+        retry_after: u64,
+    },
     #[error("lego did not finish within 30 minutes")]
     TimedOut,
     #[error("cannot use the result of lego: {0}")]
@@ -130,6 +135,20 @@ fn message(output: &str, variables: &BTreeMap<String, String>) -> String {
     starling_api::text::plain(&String::from_iter(words.chars().take(MAX_MESSAGE)))
 }
 
+/// The seconds until the latest time that the CA has named for a retry, or 0. lego omits the `Retry-After` header, but
+/// prints the CA's message, in which Let's Encrypt repeats it.
+fn retry_after(output: &str, now: Timestamp) -> u64 {
+    let output = output.to_ascii_uppercase();
+    let times = output.split("RETRY AFTER ").skip(1).filter_map(|rest| {
+        // `2027-01-01 10:00:00 UTC` or `2027-01-01T10:00:00Z`
+        let (time, zone) = rest.split_at_checked("2027-01-01 10:00:00".len())?;
+        let time: Timestamp = format!("{time}Z").parse().ok()?;
+        (zone.starts_with(" UTC") || zone.starts_with('Z')).then_some(time)
+    });
+    let seconds = times.max().map(|time| time.as_second() - now.as_second());
+    seconds.and_then(|it| it.try_into().ok()).unwrap_or(0)
+}
+
 /// Writes lego's files, and then gives it the directory.
 fn write_files(dir: &Path, files: &Files) -> io::Result<()> {
     let owner = geteuid().is_root().then_some(USER);
@@ -182,7 +201,10 @@ impl Authority {
             .map_err(|error| OrderError {
                 cause: error.to_string(),
                 is_for_all_hosts: false,
-                retry_after: 0,
+                retry_after: match error {
+                    LegoError::Failed { retry_after, .. } => retry_after,
+                    _ => 0,
+                },
             })
     }
 
@@ -259,7 +281,10 @@ impl Authority {
             return Err(LegoError::UnknownProvider(order.provider.clone()));
         }
         if !has_succeeded {
-            return Err(LegoError::Failed(message(&output, &variables)));
+            return Err(LegoError::Failed {
+                message: message(&output, &variables),
+                retry_after: retry_after(&output, Timestamp::now()),
+            });
         }
         let mut issued = read_files(dir, "certificates")?.into_iter();
         let pem = issued.find(|(name, _)| name.extension().is_some_and(|it| it == "pem"));
@@ -291,6 +316,28 @@ impl Authority {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_time_in_a_rate_limit_error_delays_the_next_order() {
+        let now = "2027-01-01T10:00:00Z".parse().unwrap();
+        for (advice, seconds) in [
+            (
+                "retry after 2027-01-01 13:00:00 UTC: see https://ca.test",
+                10_800,
+            ),
+            (
+                "Retry after 2027-01-02T10:00:00Z: see https://ca.test",
+                86_400,
+            ),
+            ("retry after 2026-01-01 13:00:00 UTC", 0),
+            ("retry after a while", 0),
+        ] {
+            let output = format!(
+                "acme: error: 429 :: urn:ietf:params:acme:error:rateLimited :: too many, {advice}"
+            );
+            assert_eq!(retry_after(&output, now), seconds, "{advice}");
+        }
+    }
 
     #[test]
     fn an_error_has_the_last_message_without_credentials() {
