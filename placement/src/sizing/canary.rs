@@ -12,6 +12,9 @@ const MIN_BAD: u64 = 5;
 const SIGNIFICANCE: f64 = 4.0;
 /// The new error rate must exceed twice the old one, and the old one by this much.
 const MIN_ERROR_INCREASE: f64 = 0.01;
+/// The share of client errors must exceed the old one by this much. One client that keeps its connection, such as a
+/// scanner, can cause a smaller difference.
+const MIN_REJECTION_INCREASE: f64 = 0.25;
 /// The new p95 must exceed twice the old one, and the old one by this much.
 const MIN_LATENCY_INCREASE: Duration = Duration::from_millis(50);
 
@@ -20,6 +23,8 @@ const MIN_LATENCY_INCREASE: Duration = Duration::from_millis(50);
 pub struct Sample {
     pub requests: u64,
     pub errors: u64,
+    /// Those that got a client error (4xx).
+    pub rejected: u64,
     pub latencies: Latencies,
 }
 
@@ -27,6 +32,7 @@ pub struct Sample {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Regression {
     Errors(f64, f64),
+    Rejections(f64, f64),
     P95(Duration, Duration),
 }
 
@@ -50,6 +56,11 @@ pub fn regression(new: &Sample, old: &Sample) -> Option<Regression> {
     let [new_rate, old_rate] = errors.map(share);
     if is_higher(errors[0], errors[1]) && new_rate > old_rate + old_rate.max(MIN_ERROR_INCREASE) {
         return Some(Regression::Errors(new_rate, old_rate));
+    }
+    let rejected = [new, old].map(|it| (it.rejected, it.requests));
+    let [new_rate, old_rate] = rejected.map(share);
+    if is_higher(rejected[0], rejected[1]) && new_rate > old_rate + MIN_REJECTION_INCREASE {
+        return Some(Regression::Rejections(new_rate, old_rate));
     }
     let (new_p95, old_p95) = (new.latencies.quantile(0.95)?, old.latencies.quantile(0.95)?);
     let limit = old_p95 + old_p95.max(MIN_LATENCY_INCREASE);
@@ -79,6 +90,19 @@ mod tests {
             }
             regression(&samples[0], &samples[1])
         })
+    }
+
+    #[test]
+    fn client_errors_count_only_if_the_old_version_serves_such_requests() {
+        let sample = |rejected| Sample {
+            requests: 1_000,
+            rejected,
+            ..Sample::default()
+        };
+        let verdict = |new, old| regression(&sample(new), &sample(old));
+        assert_eq!(verdict(1_000, 0), Some(Regression::Rejections(1.0, 0.0)));
+        assert_eq!(verdict(1_000, 600), Some(Regression::Rejections(1.0, 0.6)));
+        assert_eq!([verdict(1_000, 1_000), verdict(150, 10)], [None; 2]);
     }
 
     #[test]

@@ -37,6 +37,9 @@ pub struct RequestCounts {
     /// Further requests, whose latency does not count: most of those through a service proxy.
     #[serde(rename = "u", skip_serializing_if = "is_zero")]
     pub untimed: u64,
+    /// Requests among `done` that got a client error (4xx).
+    #[serde(rename = "r", skip_serializing_if = "is_zero")]
+    pub rejected: u64,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // Serde passes a reference.
@@ -55,6 +58,7 @@ impl RequestCounts {
                 done: self.done.checked_sub(before.done)?,
                 slow: self.slow.checked_sub(before.slow)?,
                 errors: self.errors.checked_sub(before.errors)?,
+                rejected: self.rejected.checked_sub(before.rejected)?,
                 untimed: self.untimed.checked_sub(before.untimed)?,
                 connections: self.connections.checked_sub(before.connections)?,
                 ..self
@@ -75,6 +79,7 @@ impl RequestCounts {
             done: self.done.saturating_add(other.done),
             slow: self.slow.saturating_add(other.slow),
             errors: self.errors.saturating_add(other.errors),
+            rejected: self.rejected.saturating_add(other.rejected),
             untimed: self.untimed.saturating_add(other.untimed),
             overdue: self.overdue.saturating_add(other.overdue),
             connections: self.connections.saturating_add(other.connections),

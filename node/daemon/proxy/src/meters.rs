@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::StatusCode;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use starling_placement::sizing::{Latencies, RequestCounts};
@@ -188,7 +189,7 @@ impl Counted {
             since,
             deadline,
             has_failed: false,
-            is_error: false,
+            status: StatusCode::OK,
         }
     }
 }
@@ -212,7 +213,7 @@ pub(crate) struct PendingRequest {
     /// Its entry in [`Meter::deadlines`], if the job has a latency target.
     deadline: Option<(Instant, u64)>,
     has_failed: bool,
-    is_error: bool,
+    status: StatusCode,
 }
 
 impl PendingRequest {
@@ -227,9 +228,9 @@ impl PendingRequest {
         self.since = now;
     }
 
-    /// Records that the response is a server error.
-    pub(crate) const fn note_error(&mut self) {
-        self.is_error = true;
+    /// Records the status of the response.
+    pub(crate) const fn note_status(&mut self, status: StatusCode) {
+        self.status = status;
     }
 
     /// Ends the request. A failed one counts as slow.
@@ -251,7 +252,8 @@ impl Drop for PendingRequest {
         meter.counts.done += 1;
         let is_slow = is_late || self.has_failed;
         meter.counts.slow += u64::from(is_slow);
-        meter.counts.errors += u64::from(self.is_error && !is_slow);
+        meter.counts.errors += u64::from(self.status.is_server_error() && !is_slow);
+        meter.counts.rejected += u64::from(self.status.is_client_error());
         meter.unanswered -= 1;
         meter.latencies.record(now - self.since);
         meter.first.get_or_insert(self.since);

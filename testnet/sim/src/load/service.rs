@@ -103,6 +103,8 @@ struct Replica {
     reached_by: u64,
     /// Whether every response is a server error, regardless of the [`App`].
     is_broken: bool,
+    /// Whether every response is a client error.
+    is_rejecting: bool,
     now: f64,
     /// The requests that need CPU.
     queue: VecDeque<Request>,
@@ -164,6 +166,7 @@ impl Replica {
                 let is_error =
                     (app.is_broken || self.is_broken) && self.now - request.sent <= app.slow_after;
                 self.traffic(request.ingress).0.errors += u64::from(is_error);
+                self.traffic(request.ingress).0.rejected += u64::from(self.is_rejecting);
                 self.finish(request, Some(app.slow_after), minutes);
             }
         }
@@ -246,6 +249,7 @@ impl Service {
             speed,
             reached_by,
             is_broken: false,
+            is_rejecting: false,
             now: self.now,
             queue: VecDeque::new(),
             waiting: VecDeque::new(),
@@ -254,10 +258,12 @@ impl Service {
         });
     }
 
-    pub(crate) fn break_replica(&mut self, key: usize) {
-        self.replica_mut(key)
-            .into_iter()
-            .for_each(|it| it.is_broken = true);
+    /// Makes a replica answer with client errors if `status` starts with 4, and otherwise with server errors.
+    pub(crate) fn break_replica(&mut self, key: usize, status: &str) {
+        if let Some(replica) = self.replica_mut(key) {
+            replica.is_rejecting = status.starts_with('4');
+            replica.is_broken = !replica.is_rejecting;
+        }
     }
 
     /// Removes a replica when its open requests have finished. It gets no new ones.

@@ -484,8 +484,8 @@ impl World {
                     instance.speed,
                     instance.reached_by & !avoided_by,
                 );
-                if runs.spec.env.contains_key(super::BROKEN) {
-                    load.service.break_replica(instance.key);
+                if let Some(status) = runs.spec.env.get(super::BROKEN) {
+                    load.service.break_replica(instance.key, status);
                 }
             }
         }

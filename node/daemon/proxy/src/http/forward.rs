@@ -99,8 +99,8 @@ pub(crate) async fn forward<S: Site>(
             },
         };
         if let Some(mut pending) = connected.pending {
-            if matches!(&sent, Ok(Ok(response)) if response.status().is_server_error()) {
-                pending.note_error();
+            if let Ok(Ok(response)) = &sent {
+                pending.note_status(response.status());
             }
             pending.finish(match &sent {
                 // An overloaded server may refuse requests quickly. Other error statuses do not indicate overload.

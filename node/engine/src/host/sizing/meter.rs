@@ -116,7 +116,7 @@ impl Inflow {
         if at + SOURCE_TIMEOUT <= now {
             // The traffic of a long silence would look like a burst. It only shows that the task was not idle.
             (new.arrived, new.done, new.slow) = (new.arrived.min(1), new.done.min(1), 0);
-            (new.connections, new.errors) = (new.connections.min(1), 0);
+            (new.connections, new.errors, new.rejected) = (new.connections.min(1), 0, 0);
         }
         self.total = self.total.plus(new);
         self.latencies.add(&traffic.latencies);

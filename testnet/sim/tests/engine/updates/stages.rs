@@ -248,10 +248,11 @@ fn canaries_wait_beside_the_old_tasks_without_a_timeout() {
 
 #[test]
 fn a_canary_is_rolled_back_only_if_it_answers_clearly_worse() {
-    for (is_broken, speed, cause) in [
-        (false, 1.0, None),
-        (true, 1.0, Some("failed")),
-        (false, 0.1, Some("p95")),
+    for (status, speed, cause) in [
+        (None, 1.0, None),
+        (Some("500"), 1.0, Some("failed")),
+        (Some("404"), 1.0, Some("4xx")),
+        (None, 0.1, Some("p95")),
     ] {
         let mut options = Options::new(4);
         options.enable_sizing(2);
@@ -268,7 +269,7 @@ fn a_canary_is_rolled_back_only_if_it_answers_clearly_worse() {
         let old = world.submit(node, spec.clone()).unwrap();
         world.run_for(20 * SECOND);
         spec.env
-            .extend(is_broken.then(|| (BROKEN.to_owned(), "1".to_owned())));
+            .extend(status.map(|status| (BROKEN.to_owned(), status.to_owned())));
         let new = world
             .submit(node, staged(old, spec, canaries(1, Some(120_000))))
             .unwrap();

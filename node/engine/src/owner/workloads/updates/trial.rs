@@ -41,6 +41,11 @@ impl Trial {
                 100.0 * new,
                 100.0 * old
             ),
+            Regression::Rejections(new, old) => format!(
+                "{:.1}% of the requests to the new version got a 4xx status, against {:.1}% of those to the old one",
+                100.0 * new,
+                100.0 * old
+            ),
             Regression::P95(new, old) => format!(
                 "the p95 of the new version is {}ms, against {}ms of the old one",
                 new.as_millis(),
@@ -131,6 +136,7 @@ impl Owner {
                 .saturating_add(if has_target { 0 } else { counts.slow });
             sample.requests = sample.requests.saturating_add(counts.done);
             sample.errors = sample.errors.saturating_add(errors);
+            sample.rejected = sample.rejected.saturating_add(counts.rejected);
             sample.latencies.add(&report.latencies);
         }
         Some(())
