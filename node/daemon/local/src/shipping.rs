@@ -4,7 +4,7 @@
 //!   log files ─ Sources ─ Queue ─ Receiver
 //! ```
 //!
-//! The tasks write only to their files, so no receiver can block them. A line stays in the queue until the receiver has
+//! The tasks write only to their files, so no receiver can block them. While the queue is full, output waits there. A line stays in the queue until the receiver has
 //! it. The offset of each stream's first queued line is saved, and the next daemon continues there.
 
 mod queue;

@@ -15,7 +15,7 @@ pub(crate) fn shipping(shipper: Option<&Shipper>) -> String {
         ),
         (
             "log_lines_dropped_total",
-            "Lines that the receiver was too slow for, or refused.",
+            "Lines that the receiver refused.",
             totals.as_ref().map(|it| it.dropped_lines),
         ),
         (

@@ -19,7 +19,7 @@ pub(super) const CAPACITY: usize = 8 << 20;
 const OVERHEAD: usize = 128;
 /// Maximum size of a batch, in bytes.
 const MAX_BATCH: usize = 512 << 10;
-/// Time without progress after which a full queue drops new lines. Until then they wait in their files.
+/// Time without progress after which `status` reports the receiver.
 pub(super) const STALL_TIME: Duration = Duration::from_secs(5);
 /// How long `status` reports a loss.
 const LOSS_TTL: Duration = Duration::from_mins(10);
@@ -67,10 +67,12 @@ impl Line {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     pub shipped_lines: u64,
-    /// Lines that found the queue full, or that the receiver refused.
+    /// Lines that the receiver refused.
     pub dropped_lines: u64,
     /// Output that was deleted from its file before it was read.
     pub missed_bytes: u64,
+    /// Finished tasks whose output was given up, because too many were waiting.
+    pub skipped_tasks: u64,
 }
 
 #[derive(Debug, Default)]
@@ -86,29 +88,29 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    fn is_stalled(&self, now: Instant) -> bool {
+    pub(super) fn is_stalled(&self, now: Instant) -> bool {
         self.sending_since
             .is_some_and(|since| now >= since + STALL_TIME)
     }
 
     /// Whether further output should stay in its files for now.
-    pub(super) fn is_busy(&self, now: Instant) -> bool {
-        self.bytes >= CAPACITY && !self.is_stalled(now)
+    pub(super) const fn is_full(&self) -> bool {
+        self.bytes >= CAPACITY
     }
 
-    /// Adds the lines of one chunk, or drops them.
+    /// Adds the lines of one chunk.
     pub(super) fn extend(&mut self, lines: Vec<Line>, missed_bytes: u64, now: Instant) {
-        let is_full = self.bytes >= CAPACITY && self.is_stalled(now) && !lines.is_empty();
-        if is_full || missed_bytes > 0 {
+        if missed_bytes > 0 {
             self.last_loss = Some(now);
         }
         self.totals.missed_bytes += missed_bytes;
-        if is_full {
-            self.totals.dropped_lines += lines.len() as u64;
-        } else {
-            self.bytes += lines.iter().map(Line::size).sum::<usize>();
-            self.lines.extend(lines);
-        }
+        self.bytes += lines.iter().map(Line::size).sum::<usize>();
+        self.lines.extend(lines);
+    }
+
+    pub(super) const fn skip_task(&mut self, now: Instant) {
+        self.totals.skipped_tasks += 1;
+        self.last_loss = Some(now);
     }
 
     /// The lines to send next. They stay in the queue.
@@ -172,6 +174,7 @@ impl Queue {
         let Totals {
             dropped_lines,
             missed_bytes,
+            skipped_tasks,
             ..
         } = self.totals;
         let has_lost = self.last_loss.is_some_and(|at| now < at + LOSS_TTL);
@@ -187,6 +190,9 @@ impl Queue {
         };
         if has_lost && dropped_lines > 0 {
             text += &format!("; dropped lines: {dropped_lines}");
+        }
+        if has_lost && skipped_tasks > 0 {
+            text += &format!("; skipped tasks: {skipped_tasks}");
         }
         if has_lost && missed_bytes > 0 {
             text += &format!("; {missed_bytes} bytes were deleted unread, so raise `output_limit`");

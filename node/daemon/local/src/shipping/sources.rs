@@ -1,7 +1,7 @@
 //! Turns the log files of tasks into lines, and saves how far they have been shipped.
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,10 @@ use super::{Key, Settings};
 
 /// Maximum number of passes over all tasks in one call. Each reads one chunk of a task.
 const MAX_PASSES: usize = 64;
+/// Maximum number of finished tasks that wait for space in the queue.
+pub(super) const MAX_WAITING: usize = 10_000;
+/// Time after which the start of a line is shipped without its end.
+pub(super) const PARTIAL_DELAY: Duration = Duration::from_secs(2);
 const STREAMS: [Stream; 2] = [Stream::Out, Stream::Err];
 
 /// A task in the file of offsets.
@@ -32,6 +36,10 @@ struct Partial {
     offset: u64,
     at_ms: u64,
     bytes: Vec<u8>,
+    /// When its last bytes were read.
+    read_at: Option<Instant>,
+    /// Whether its start has been shipped, and nothing has followed.
+    is_overdue: bool,
 }
 
 #[derive(Debug)]
@@ -86,6 +94,16 @@ impl Source {
         (length > 0).then(|| self.cut(stream, length))
     }
 
+    /// Ends the present line if the task has stopped in the middle of it.
+    fn flush_overdue(&mut self, stream: Stream) -> Option<Line> {
+        let partial = &mut self.partial[usize::from(stream == Stream::Err)];
+        if partial.bytes.is_empty() || partial.read_at?.elapsed() < PARTIAL_DELAY {
+            return None;
+        }
+        partial.is_overdue = true;
+        self.flush(stream)
+    }
+
     /// Adds the lines that a piece completes. Returns the number of bytes that are missing before it.
     fn take(&mut self, piece: &Piece, at_ms: u64, max_line: usize, lines: &mut Vec<Line>) -> u64 {
         let (stream, at) = (piece.stream, usize::from(piece.stream == Stream::Err));
@@ -101,7 +119,12 @@ impl Source {
             if partial.bytes.is_empty() {
                 partial.at_ms = at_ms;
             }
+            if std::mem::take(&mut partial.is_overdue) && matches!(part, b"\n" | b"\r\n") {
+                partial.offset += part.len() as u64;
+                continue;
+            }
             partial.bytes.extend(part);
+            partial.read_at = Some(Instant::now());
             while self.partial[at].bytes.len() > max_line + usize::from(is_complete) {
                 // A character has up to three continuation bytes.
                 let begins = |index: &usize| self.partial[at].bytes[*index] & 0xc0 != 0x80;
@@ -139,6 +162,9 @@ impl Source {
         if self.is_read {
             lines.extend(STREAMS.into_iter().filter_map(|it| self.flush(it)));
         } else {
+            if !has_piece {
+                lines.extend(STREAMS.into_iter().filter_map(|it| self.flush_overdue(it)));
+            }
             self.reader = Some(reader);
         }
         queue.lock().extend(lines, missed, Instant::now());
@@ -188,7 +214,7 @@ impl<'a> Sources<'a> {
         }
     }
 
-    /// Moves new output to the queue. Returns whether some may remain.
+    /// Moves new output to the queue. Returns whether more can be moved soon.
     pub(super) async fn read(&mut self, queue: &Mutex<Queue>) -> bool {
         let mut keys: Vec<Key> = self
             .all
@@ -203,8 +229,9 @@ impl<'a> Sources<'a> {
                 let Some(source) = self.all.get_mut(&key) else {
                     continue;
                 };
-                if queue.lock().is_busy(Instant::now()) {
-                    return true;
+                if queue.lock().is_full() {
+                    self.limit_waiting(queue);
+                    return !queue.lock().is_stalled(Instant::now());
                 }
                 self.turn = Some(key);
                 match source.read(self.settings, queue).await {
@@ -219,6 +246,18 @@ impl<'a> Sources<'a> {
             }
         }
         !keys.is_empty()
+    }
+
+    /// Gives up the finished tasks beyond [`MAX_WAITING`].
+    fn limit_waiting(&mut self, queue: &Mutex<Queue>) {
+        let waiting = self
+            .all
+            .values_mut()
+            .filter(|it| it.has_ended && !it.is_read);
+        for source in waiting.skip(MAX_WAITING) {
+            (source.is_read, source.reader) = (true, None);
+            queue.lock().skip_task(Instant::now());
+        }
     }
 
     /// Forgets the finished tasks whose lines have left the queue, and writes the offsets of the others if they have changed.

@@ -90,7 +90,7 @@ async fn a_long_line_is_split_between_characters() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_queue_waits_for_a_slow_receiver_and_counts_the_lines_that_a_dead_one_misses() {
+async fn output_waits_in_its_file_until_a_stalled_receiver_continues() {
     let dir = tempfile::tempdir().unwrap();
     let (settings, queue) = (
         settings(dir.path(), "udp://127.0.0.1:1"),
@@ -102,7 +102,7 @@ async fn a_full_queue_waits_for_a_slow_receiver_and_counts_the_lines_that_a_dead
         dir.path(),
         &format!("{}\n", "x".repeat(1_023)).repeat(count),
     );
-    while !queue.lock().is_busy(Instant::now()) {
+    while !queue.lock().is_full() {
         assert!(sources.read(&queue).await);
     }
     queue.lock().batch(Instant::now());
@@ -112,18 +112,41 @@ async fn a_full_queue_waits_for_a_slow_receiver_and_counts_the_lines_that_a_dead
 
     tokio::time::advance(STALL_TIME).await;
     while sources.read(&queue).await {}
-    while !lines(&mut sources, &queue).await.is_empty() {}
-    let Totals {
-        shipped_lines,
-        dropped_lines,
-        ..
-    } = queue.lock().totals;
-    assert!(dropped_lines > 0 && shipped_lines + dropped_lines == count as u64);
     let problem = queue.lock().problem(Instant::now()).unwrap();
-    assert!(
-        problem.ends_with(&format!("dropped lines: {dropped_lines}")),
-        "{problem}"
+    assert!(problem.contains("no response"), "{problem}");
+    while !lines(&mut sources, &queue).await.is_empty() {}
+    assert_eq!(queue.lock().totals.shipped_lines, count as u64);
+    assert_eq!(queue.lock().problem(Instant::now()), None);
+
+    // The list of the tasks that wait is bounded.
+    write(
+        dir.path(),
+        &format!("{}\n", "x".repeat(1_023)).repeat(count),
     );
+    while !queue.lock().is_full() {
+        sources.read(&queue).await;
+    }
+    let epochs = (2..).take(sources::MAX_WAITING);
+    sources.add(epochs.map(|epoch| ((KEY.0, epoch), origin())).collect());
+    sources.end_all_but(&SortedSet::new());
+    sources.read(&queue).await;
+    let problem = queue.lock().problem(Instant::now()).unwrap();
+    assert!(problem.ends_with("skipped tasks: 1"), "{problem}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_line_without_a_newline_is_shipped_after_a_pause() {
+    let dir = tempfile::tempdir().unwrap();
+    let settings = settings(dir.path(), "udp://127.0.0.1:1");
+    let (mut sources, queue) = (Sources::open(&settings).await, Mutex::default());
+    sources.add(vec![(KEY, origin())]);
+    write(dir.path(), "migrating...");
+    assert_eq!(lines(&mut sources, &queue).await, [""; 0]);
+    tokio::time::advance(sources::PARTIAL_DELAY).await;
+    assert_eq!(lines(&mut sources, &queue).await, ["migrating..."]);
+    write(dir.path(), "\n\nnext\n");
+    assert_eq!(lines(&mut sources, &queue).await, ["", "next"]);
+    assert_eq!(queue.lock().totals.missed_bytes, 0);
 }
 
 #[tokio::test]
