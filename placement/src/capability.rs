@@ -54,6 +54,7 @@ capabilities! {
     TARGET_SOURCES: "target-sources" = "supported", "`backlog`, and `p95` by name or by route";
     CONTAINER_OPTIONS: "container-options" = "supported", "hooks, startup probes, values of the task in variables, and NFS volumes";
     SEALED_WORDS: "sealed-words" = "supported", "secrets in commands, checks and labels";
+    SERVICE_TOOLS: "service-tools" = "supported", "`exec --new`, and host names in HTTP checks";
 }
 
 impl Capability {

@@ -322,6 +322,10 @@ impl JobSpec {
             needs(!self.secrets.is_empty(), Capability::SECRETS),
             needs(has_sealed_words, Capability::SEALED_WORDS),
             needs(has_network_features, Capability::NETWORK_FEATURES),
+            needs(
+                self.is_one_off() || self.has_check_with_host(),
+                Capability::SERVICE_TOOLS,
+            ),
             needs(self.sizing.source.is_some(), Capability::TARGET_SOURCES),
             needs(
                 self.containers().any(|it| it.options().need_support()),
@@ -340,6 +344,11 @@ impl JobSpec {
     /// Whether hosts report the readiness of its tasks. A group is not ready until its main program has started.
     pub const fn has_ready_check(&self) -> bool {
         self.ready.is_some() || !self.group.is_empty()
+    }
+
+    /// Whether its task is a one-off container.
+    pub fn is_one_off(&self) -> bool {
+        self.container.as_deref().is_some_and(Container::is_one_off)
     }
 
     /// The reservation of the main program, without the steps.

@@ -13,6 +13,7 @@ use starling_sorted::{SortedMap, SortedSet};
 use crate::container::{Container, MAX_LISTED};
 use crate::error::SpecError;
 use crate::health::{HealthCheck, MAX_RETRIES, MAX_SPAN_MS};
+use crate::readiness::is_http_target;
 use crate::runtime::is_host;
 
 /// The prefix of the labels.
@@ -84,6 +85,8 @@ options! {
     image_port: bool,
     /// The Traefik middlewares in the container's labels that other projects may use.
     shared_middlewares: BTreeSet<String>,
+    /// The ID of the job whose images this one-off container runs. Its command waits for an exec session.
+    one_off: String,
     /// Only in a request; see [`Sharing::set`](crate::Sharing).
     set: Option<crate::sharing::SetMember>,
 }
@@ -267,8 +270,6 @@ impl ContainerOptions {
     pub(crate) fn check(&self) -> Result<(), SpecError> {
         let checks = self.checks.clone().unwrap_or_default();
         let is_long = |millis: u32| millis > MAX_SPAN_MS;
-        let is_path =
-            |path: &str| path.starts_with('/') && path.chars().all(|c| c.is_ascii_graphic());
         if let Some(startup) = &checks.startup {
             // Charts allow hours in short intervals.
             let retries = startup.retries.min(MAX_RETRIES);
@@ -279,11 +280,12 @@ impl ContainerOptions {
             .check()?;
         }
         let has_bad_startup = checks.startup.as_ref().is_some_and(|it| {
-            (it.port == 0 && it.command().is_empty()) || !(it.path.is_empty() || is_path(&it.path))
+            (it.port == 0 && it.command().is_empty())
+                || !(it.path.is_empty() || is_http_target(&it.path))
         });
         let is_bad_hook = |hook: &Hook| match hook {
             Hook::Run(it) => it.command.first().is_none_or(String::is_empty),
-            Hook::Get { port, path } => *port == 0 || !is_path(path),
+            Hook::Get { port, path } => *port == 0 || !is_http_target(path),
             Hook::SleepMs(millis) => is_long(*millis),
         };
         let is_bad_storage = |storage: &Storage| match storage {
@@ -321,6 +323,11 @@ impl Container {
                 .relabel
                 .extend(own.map(|volume| (volume.target.clone(), Relabel::Shared)));
         });
+    }
+
+    /// Whether it has [`ContainerOptions::one_off`]. Cheaper than [`Self::options`].
+    pub fn is_one_off(&self) -> bool {
+        self.runtime.labels.contains_key("starling/one_off")
     }
 
     /// The settings in the container's labels.

@@ -85,11 +85,13 @@ impl JobSpec {
 
     /// Whether a later task would continue with the host paths and anonymous volumes of an earlier one. That holds for
     /// services, and for the single task of a schedule or of a project's job. A service on each node has separate data on each.
+    /// A one-off container only visits the data of its service.
     pub fn may_have_local_data(&self) -> bool {
         let is_repeated =
             !self.project.is_empty() || self.schedule.is_some() || self.run_of.is_some();
         let is_lasting = self.restart == Restart::Always || (is_repeated && self.count <= 1);
-        is_lasting && self.container.is_some() && !self.sharing.each_node
+        let is_own = self.container.as_ref().is_some_and(|it| !it.is_one_off());
+        is_lasting && is_own && !self.sharing.each_node
     }
 
     /// The host paths whose content depends on the node, and matters to the next task.

@@ -464,7 +464,8 @@ pub struct HealthRequest {
     /// TCP port to probe, as seen inside the task. Default without `test`: the `"auto"` port of `expose`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// Path of an HTTP request to `port`. A status from 200 to 399 passes. Default: none; a TCP connection passes.
+    /// Path of an HTTP request to `port`, or `http://HOST/PATH` to set the `Host` header. A status from 200 to 399
+    /// passes. Default: none; a TCP connection passes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
     /// Time between checks, in seconds or with a unit (`500ms`, `1m`). May be written `every`. Default: `30s`.

@@ -9,8 +9,8 @@ use crate::{ApiError, JobRequest, Quantity};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReadyRequest {
-    /// Path of an HTTP request to `port`, for example `/healthz`. A status from 200 to 399 passes. Default: none; a TCP
-    /// connection passes.
+    /// Path of an HTTP request to `port`, for example `/healthz`, or `http://HOST/healthz` to set the `Host` header. A
+    /// status from 200 to 399 passes. Default: none; a TCP connection passes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
     /// TCP port to probe, as seen inside the task. Default without `command`: the `"auto"` port of `expose`.

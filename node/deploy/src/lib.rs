@@ -34,6 +34,7 @@ pub mod simulator;
 pub mod sizing;
 pub mod source;
 mod traefik;
+mod unready;
 mod volumes;
 mod watch;
 

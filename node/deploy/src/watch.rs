@@ -13,6 +13,7 @@ use starling_spec::update_options::PROMOTION_WAIT;
 use starling_spec::version::OFFLINE_WAIT;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::unready::UnreadyTask;
 use crate::{DeployError, Deployer};
 
 /// Interval between status requests.
@@ -212,7 +213,7 @@ impl Deployer<'_> {
     /// Waits for an update to complete and reports its progress. Fails if it is paused or rolled back.
     pub fn follow<'f>(&'f self, job: &'f str) -> BoxFuture<'f, Result<(), DeployError>> {
         Box::pin(async move {
-            let mut last_note = String::new();
+            let (mut last_note, mut unready) = (String::new(), UnreadyTask::default());
             loop {
                 let now = self.find_again(job).await?;
                 let Some(update) = &now.update else {
@@ -233,13 +234,18 @@ impl Deployer<'_> {
                             )));
                         }
                         return Err(self
-                            .rolled_back(&name, &update.replaces, Some(job), &reason())
+                            .rolled_back(
+                                &name,
+                                &update.replaces,
+                                Some(job),
+                                &unready.explain(reason()),
+                            )
                             .await);
                     }
                     UpdateState::Paused => {
                         let mut lines = vec![format!(
                             "the update of {name} is paused with tasks of both versions: {}; undo it with `starling rollback {job}`",
-                            reason()
+                            unready.explain(reason())
                         )];
                         if let Ok(failed) = self.client.job(job).await {
                             lines.extend(self.output_of_worst_task(&failed).await);
@@ -257,6 +263,7 @@ impl Deployer<'_> {
                         return Ok(());
                     }
                     UpdateState::UnderWay => {
+                        unready.observe(self.client, &now).await;
                         let note = update.reason.clone().unwrap_or_else(|| {
                             format!("{} of {} new tasks ready", update.ready, now.count)
                         });

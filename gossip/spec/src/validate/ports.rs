@@ -5,7 +5,7 @@ use crate::error::SpecError;
 use crate::health::{HealthCheck, MAX_TEST};
 use crate::job::JobSpec;
 use crate::publish::{FIELD, Publish};
-use crate::readiness::Readiness;
+use crate::readiness::{Readiness, is_http_target};
 
 /// Maximum number of published names of a job.
 const MAX_NAMES: usize = 32;
@@ -127,16 +127,11 @@ pub(crate) fn check_port(
     path: &str,
     spec: &JobSpec,
 ) -> Result<(), SpecError> {
-    if !path.is_empty()
-        && (port.is_none()
-            || !path.starts_with('/')
-            || path.len() > MAX_PATH
-            || !path.chars().all(|c| c.is_ascii_graphic()))
-    {
+    if !path.is_empty() && (port.is_none() || !is_http_target(path) || path.len() > MAX_PATH) {
         return Err(SpecError::new(
             &format!("{field}.http"),
             "the path is invalid, or no port is set",
-            "specify a port and a path that starts with a slash, for example /healthz",
+            "specify a port and a path that starts with a slash, for example /healthz, or http://HOST/healthz to set the Host header",
         ));
     }
     let is_forwarded = |led: &Port| Some(led.inside) == port && led.transport == Transport::Tcp;

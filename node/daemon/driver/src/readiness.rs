@@ -2,7 +2,7 @@
 //! Changes are reported to the engine.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use starling_engine::Engine;
@@ -11,6 +11,7 @@ use starling_local::handle::Handle;
 use starling_services::task_port::Port;
 use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::options::{Checks, ContainerOptions};
+use starling_wire::readiness::{DEFAULT_HOST, split_host};
 use starling_wire::{Epoch, Health, HealthCheck, JobSpec, Outcome, Readiness, TaskId, Transport};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
@@ -89,6 +90,7 @@ pub async fn check(engine: Handle, executors: Executors, events: mpsc::Sender<Ex
                 executors: executors.clone(),
                 permits: Arc::clone(&permits),
                 target: kind.1,
+                accepted_host: AtomicUsize::new(0),
                 is_healthy: healthy.get(&key).cloned(),
             };
             let events = events.clone();
@@ -154,6 +156,8 @@ fn due(engine: &Engine) -> SortedMap<(Key, bool), (Check, ProbeTarget)> {
 struct ProbeTarget {
     port: Port,
     path: String,
+    /// The values of the `Host` header, of which one must pass.
+    hosts: Vec<String>,
     command: Vec<String>,
     /// Whether clients may be waiting for the task, because its job sleeps or is scaled by a target.
     is_urgent: bool,
@@ -170,6 +174,13 @@ struct ProbeTarget {
 impl ProbeTarget {
     fn new(spec: &JobSpec, port: u16, path: &str, command: Vec<String>) -> Self {
         let options = spec.container.as_deref().map(|it| it.options());
+        let (host, path) = split_host(path);
+        let published = spec.published().filter(|_| host.is_none());
+        let published = published
+            .min_by_key(|name| name.port != port)
+            .map(|name| &*name.host);
+        let hosts = std::iter::once(host.unwrap_or(DEFAULT_HOST)).chain(published);
+        let hosts = hosts.map(str::to_owned).collect();
         Self {
             is_delayed: options
                 .as_ref()
@@ -177,6 +188,7 @@ impl ProbeTarget {
             checks: options.and_then(|it| it.checks),
             port: Port::of(spec, port, Transport::Tcp),
             path: path.to_owned(),
+            hosts,
             is_urgent: spec.sizing.sleep_after_ms.is_some() || spec.sizing.count.is_some(),
             is_group: !spec.group.is_empty(),
             has_ready: spec.ready.is_some(),
@@ -191,6 +203,8 @@ struct Probe {
     is_health: bool,
     engine: Handle,
     target: ProbeTarget,
+    /// The index of the host with which the check has last passed. It is tried first.
+    accepted_host: AtomicUsize,
     executors: Executors,
     permits: Arc<Semaphore>,
     /// Whether the health check that this daemon runs has passed, if there is one.
@@ -365,12 +379,7 @@ impl Probe {
     }
 
     async fn answers(&self) -> Result<(), String> {
-        let ProbeTarget {
-            port,
-            path,
-            command,
-            ..
-        } = &self.target;
+        let ProbeTarget { command, hosts, .. } = &self.target;
         if !command.is_empty() {
             return self
                 .executors
@@ -378,6 +387,29 @@ impl Probe {
                 .await
                 .map_err(|error| error.to_string());
         }
+        let (first, mut failures) = (self.accepted_host.load(Ordering::Relaxed), Vec::new());
+        for (index, host) in hosts
+            .iter()
+            .enumerate()
+            .cycle()
+            .skip(first)
+            .take(hosts.len())
+        {
+            let Some((failure, may_be_host)) = self.request(host).await? else {
+                self.accepted_host.store(index, Ordering::Relaxed);
+                return Ok(());
+            };
+            failures.push(failure);
+            if !may_be_host {
+                break;
+            }
+        }
+        Err(failures.join(", and "))
+    }
+
+    /// Fails if the port accepts no connection. If the request fails, returns the cause, and whether another host may pass.
+    async fn request(&self, host: &str) -> Result<Option<(String, bool)>, String> {
+        let ProbeTarget { port, path, .. } = &self.target;
         let at = port
             .address(&self.executors.network(), self.key)
             .await
@@ -385,12 +417,21 @@ impl Probe {
         let stream = port.connect(at, None).await;
         let stream = stream.map_err(|error| format!("{at}: {error}"))?;
         if path.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
-        match starling_outbound::get(stream, path, MAX_RESPONSE).await {
-            Some((status, _)) if status.is_success() || status.is_redirection() => Ok(()),
-            Some((status, _)) => Err(format!("GET {path} returned {status}")),
-            None => Err(format!("GET {path} got no valid response")),
-        }
+        let request = match host {
+            DEFAULT_HOST => format!("GET {path}"),
+            _ => format!("GET {path} for {host}"),
+        };
+        Ok(
+            match starling_outbound::get(stream, host, path, MAX_RESPONSE).await {
+                Some((status, _)) if status.is_success() || status.is_redirection() => None,
+                Some((status, _)) => Some((
+                    format!("{request} returned {status}"),
+                    status.is_client_error(),
+                )),
+                None => Some((format!("{request} got no valid response"), true)),
+            },
+        )
     }
 }

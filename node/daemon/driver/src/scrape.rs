@@ -13,6 +13,7 @@ use starling_local::handle::Handle;
 use starling_services::task_port::Port;
 use starling_sorted::SortedMap;
 use starling_wire::jobs::Progress;
+use starling_wire::readiness::DEFAULT_HOST;
 use starling_wire::{Epoch, Metric, TaskId};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -137,7 +138,8 @@ async fn read(at: SocketAddr, metric: &Metric) -> Option<f64> {
 
 /// The value of a metric that is served on a connection.
 pub async fn read_from(stream: TcpStream, metric: &Metric) -> Option<f64> {
-    let (status, body) = starling_outbound::get(stream, metric.path(), MAX_RESPONSE).await?;
+    let (status, body) =
+        starling_outbound::get(stream, DEFAULT_HOST, metric.path(), MAX_RESPONSE).await?;
     let fine = status == StatusCode::OK;
     fine.then(|| value(&String::from_utf8_lossy(&body), &metric.name))?
 }

@@ -117,9 +117,14 @@ pub async fn post_and_read(
 }
 
 /// Requests `path` from a local task. `None` on failure or if the body exceeds `max_body` bytes. The caller applies a timeout.
-pub async fn get(stream: TcpStream, path: &str, max_body: usize) -> Option<(StatusCode, Bytes)> {
+pub async fn get(
+    stream: TcpStream,
+    host: &str,
+    path: &str,
+    max_body: usize,
+) -> Option<(StatusCode, Bytes)> {
     let request = Request::get(path)
-        .header(HOST, "localhost")
+        .header(HOST, host)
         .header("accept", "*/*");
     let request = request.body(Bytes::new()).ok()?;
     let response = exchange(Box::new(TokioIo::new(stream)), request, max_body)

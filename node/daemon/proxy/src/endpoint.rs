@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_sorted::{SortedMap, SortedSet};
+use starling_wire::readiness::split_host;
 use starling_wire::route::Route;
 use starling_wire::runtime::{Alias, PortMap};
 use starling_wire::{
@@ -79,7 +80,7 @@ impl Metering {
         };
         // Visitors request the front page too, and must wake the service.
         let health = spec.health.as_deref().filter(|health| {
-            let path = health.path.trim_end_matches('/');
+            let path = split_host(&health.path).1.trim_end_matches('/');
             let mut names = spec.published();
             sleeps
                 && !names.clone().any(|name| name.path == path)
@@ -90,7 +91,7 @@ impl Metering {
         (has_target || sleeps).then(|| Self {
             p95_us,
             cpu: if is_sized { cpu } else { 0 },
-            health_path: health.map(|health| health.path.clone()),
+            health_path: health.map(|health| split_host(&health.path).1.to_owned()),
             by_name: sizing.source.iter().any(|it| it.by_name),
             routes: sizing
                 .source

@@ -35,6 +35,7 @@ mod frameworks;
 mod gangs;
 mod garbage;
 mod healing;
+mod host_header;
 mod ingress;
 mod isolation;
 mod items;

@@ -64,6 +64,7 @@ async fn a_service_is_updated_scaled_and_rolled_back() {
         "was rolled back, and {second} keeps running: no further task became ready in time"
     );
     assert!(error.contains(&expected), "{error}");
+    assert!(error.contains("(last result: exit status: 1)"), "{error}");
     let back = world
         .job_when(0, &second, |job| job.summary.running == 3)
         .await;

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use starling_runner::protocol::clip;
+use starling_wire::readiness::{DEFAULT_HOST, split_host};
 use starling_wire::{Outcome, Step};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -71,9 +72,10 @@ pub(crate) async fn port_responds(address: SocketAddr, path: &str) -> bool {
     if path.is_empty() {
         return true;
     }
-    let request = format!(
-        "GET {path} HTTP/1.1\r\nHost: localhost\r\nAccept: */*\r\nConnection: close\r\n\r\n"
-    );
+    let (host, path) = split_host(path);
+    let host = host.unwrap_or(DEFAULT_HOST);
+    let request =
+        format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nAccept: */*\r\nConnection: close\r\n\r\n");
     let mut head = [0; b"HTTP/1.1 200".len()];
     let is_answered = stream.write_all(request.as_bytes()).await.is_ok()
         && stream.read_exact(&mut head).await.is_ok();

@@ -60,13 +60,24 @@ fn check(probe: Field<'_>, job: &JobRequest, ports: &[ContainerPort<'_>]) -> Che
         "grpc" => Some("`grpc`"),
         "httpGet" => {
             let path = action.get("path").string();
-            check.http = Some(format!("/{}", path.strip_prefix('/').unwrap_or(path)));
             let headers = action.get("httpHeaders");
             headers.accept();
+            let is_host =
+                |header: &Field<'_>| header.get("name").string().eq_ignore_ascii_case("host");
+            let host = headers
+                .items()
+                .find(is_host)
+                .map(|header| header.get("value").string());
+            let origin = host
+                .filter(|host| !host.is_empty())
+                .map(|host| format!("http://{host}"));
+            let path = path.strip_prefix('/').unwrap_or(path);
+            check.http = Some(format!("{}/{path}", origin.unwrap_or_default()));
+            let has_others = !headers.items().all(|header| is_host(&header));
             let is_https = action.get("scheme").one_of(&["HTTP", "HTTPS"]) == Some("HTTPS");
             is_https
                 .then_some("`scheme: HTTPS`")
-                .or_else(|| (!headers.is_empty()).then_some("`httpHeaders`"))
+                .or_else(|| has_others.then_some("`httpHeaders` other than `Host`"))
         }
         _ => None,
     };

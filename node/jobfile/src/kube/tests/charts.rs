@@ -260,3 +260,16 @@ fn an_annotation_for_a_sidecar_that_is_not_injected_has_no_effect() {
     assert_eq!(quiet(&with("rewriteAppHTTPProbers")).len(), 1);
     assert!(composed(&with("inject")).is_err());
 }
+
+#[test]
+fn a_probe_keeps_its_host_header() {
+    let probe = "{httpGet: {port: 80, path: /up, httpHeaders: [{name: Host, value: shop.test}]}}";
+    let probes = format!("startupProbe: {probe}, livenessProbe: {probe}, readinessProbe: {probe}");
+    let job = quiet(&with_container("Deployment", "minReadySeconds: 0", &probes)).remove(0);
+    let startup = options(&job).checks.unwrap().startup.unwrap().path;
+    let (health, ready) = (
+        job.health.unwrap().http.unwrap(),
+        job.ready.unwrap().http.unwrap(),
+    );
+    assert_eq!([startup, health, ready], ["http://shop.test/up"; 3]);
+}
