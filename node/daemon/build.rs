@@ -4,10 +4,11 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::Path;
 use std::{fs, io};
 
-const SOURCES: [&str; 6] = [
+const SOURCES: [&str; 7] = [
     "../../Cargo.lock",
     "../../gossip/spec/src",
     "../../gossip/types/src",
+    "../content/src",
     "../exec/src",
     "../runner/src",
     "src/task_commands.rs",

@@ -5,11 +5,11 @@ use utoipa::ToSchema;
 
 use crate::LogChunk;
 
-/// A request to run a command inside a task, or to connect to one of its ports.
+/// A request to run a command inside a task, to connect to one of its ports, or to copy files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ExecRequest {
-    /// The program and its arguments.
+    /// The program and its arguments. In a one-off container, the default is the job's command.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
     /// Port to connect to instead of running a command, as seen inside the task.
@@ -18,6 +18,31 @@ pub struct ExecRequest {
     /// Size of the terminal to allocate. Default: no terminal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub terminal: Option<TerminalSize>,
+    /// Files to copy instead of running a command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<CopyRequest>,
+}
+
+/// A copy with the path rules of `starling cp`. Its data is a tar archive. It is complete if the exit code is 0.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, rename_all = "snake_case")]
+pub enum CopyRequest {
+    /// Unpacks the session's input in the task.
+    Upload {
+        /// The destination.
+        path: String,
+        /// Name of the archive's only top-level member. Default: the archive has the contents of a directory.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        name: Option<String>,
+    },
+    /// Sends files of the task as the session's output.
+    Download {
+        /// The source.
+        path: String,
+        /// Whether to follow the source if it is a symbolic link. Default: false.
+        #[serde(default)]
+        follow_link: bool,
+    },
 }
 
 /// The size of a terminal, in characters.

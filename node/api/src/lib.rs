@@ -75,7 +75,7 @@ pub use deploy::*;
 pub use engine::{DeviceRequest, NetworkRequest, RuntimeRequest};
 pub use error::{ApiError, Detail, clipped, codes};
 pub use event::{Event, EventKind};
-pub use exec::{ExecInput, ExecOutput, ExecRequest, TerminalSize};
+pub use exec::{CopyRequest, ExecInput, ExecOutput, ExecRequest, TerminalSize};
 pub use fault::{CHAOS_LABEL, Fault, FaultRequest, FaultView, FaultsRequest, FaultsView};
 pub use health::*;
 pub use image::{ImageIdView, ImageStatus};

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::connect::Connect;
 use crate::error::CliError;
-use crate::{output, resolve};
+use crate::{one_off, output, resolve};
 
 /// Size of one read from standard input in bytes, and the maximum number of queued reads.
 const READ_SIZE: usize = 16 * 1024;
@@ -24,6 +24,9 @@ const QUEUE: usize = 16;
 ///
 /// The command runs inside the task's container, or in a process task's directory, with the task's user and limits. For
 /// a shell, use `starling exec -it web -- sh`. Exits with the command's exit code. Every use is recorded as an event.
+///
+/// With --new, the command runs in a new task that has the job's image, variables, secrets, files, volumes and networks,
+/// as with `docker compose run --rm`. The job need not be running.
 #[derive(Args, Debug)]
 pub struct ExecArgs {
     /// Task (JOB.INDEX), or a job to use one of its running tasks
@@ -34,8 +37,18 @@ pub struct ExecArgs {
     /// Allocate a terminal
     #[arg(short, long)]
     tty: bool,
-    /// Program and arguments
-    #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND")]
+    /// Run in a new task like those of the job, which gets no traffic and is removed afterwards
+    #[arg(long)]
+    new: bool,
+    /// With --new, the program that replaces the container's entrypoint; an empty one removes it
+    #[arg(long, value_name = "PROGRAM", requires = "new")]
+    entrypoint: Option<String>,
+    /// Program and arguments; with --new, the arguments of the entrypoint [default with --new: the job's command]
+    #[arg(
+        trailing_var_arg = true,
+        required_unless_present = "new",
+        value_name = "COMMAND"
+    )]
     command: Vec<String>,
     #[command(flatten)]
     connect: Connect,
@@ -65,20 +78,35 @@ pub(crate) async fn exec(args: ExecArgs) -> Result<ExitCode, CliError> {
         ));
     }
     let client = args.connect.client()?;
-    let task = running_task(&client, &args.task).await?;
+    let session =
+        async |task: &str, command| run(&client, task, command, args.interactive, args.tty).await;
+    match args.new {
+        true => one_off::run(&client, &args.task, args.entrypoint, args.command, session).await,
+        false => session(&running_task(&client, &args.task).await?, args.command).await,
+    }
+}
+
+/// Runs a command with the standard streams of this process.
+async fn run(
+    client: &Client,
+    task: &str,
+    command: Vec<String>,
+    is_interactive: bool,
+    is_terminal: bool,
+) -> Result<ExitCode, CliError> {
     let request = ExecRequest {
-        command: args.command,
-        terminal: if args.tty { size() } else { None },
-        port: None,
+        command,
+        terminal: if is_terminal { size() } else { None },
+        ..ExecRequest::default()
     };
-    let mut response = client.exec(&task, &request).await?;
-    let raw = args.tty.then(Raw::begin).transpose()?;
+    let mut response = client.exec(task, &request).await?;
+    let raw = is_terminal.then(Raw::begin).transpose()?;
     let mut typing = None;
     let mut code = None;
     while let Some(piece) = response.next().await {
         let piece = piece?;
         if let Some(session) = piece.session {
-            let pass_on = forward_input(client.clone(), session, args.interactive, args.tty);
+            let pass_on = forward_input(client.clone(), session, is_interactive, is_terminal);
             typing = Some(starling_spawn::spawn(pass_on));
         }
         if let Some(chunk) = piece.chunk {

@@ -23,6 +23,7 @@ pub mod commit;
 pub mod compose_share;
 pub mod connect;
 mod contexts;
+mod cp;
 mod down;
 pub mod error;
 mod events;
@@ -43,6 +44,7 @@ mod new_node;
 mod node_conditions;
 mod node_page;
 pub mod nodes;
+mod one_off;
 mod open;
 mod outdated;
 pub mod output;
@@ -103,6 +105,7 @@ pub enum Command {
     Inspect(inspect::InspectArgs),
     Logs(logs::LogsArgs),
     Exec(exec::ExecArgs),
+    Cp(cp::CpArgs),
     Forward(forward::ForwardArgs),
     Wait(wait::WaitArgs),
     Retry(retry::RetryArgs),
@@ -167,6 +170,7 @@ impl Command {
                 Self::Inspect(args) => inspect::inspect(args).await,
                 Self::Logs(args) => logs::logs(args).await,
                 Self::Exec(args) => exec::exec(args).await,
+                Self::Cp(args) => cp::cp(args).await,
                 Self::Forward(args) => forward::forward(args).await,
                 Self::Wait(args) => wait::wait_for_jobs(args).await,
                 Self::Retry(args) => retry::retry(args).await,

@@ -164,7 +164,7 @@ pub(crate) async fn submit(
 }
 
 /// Renews a job three times per `keep_alive` period. Never returns.
-async fn keep_alive(client: &Client, job: &str) {
+pub(crate) async fn keep_alive(client: &Client, job: &str) {
     loop {
         let renewed = client.renew_job(job).await;
         let pause = renewed.map_or(PROGRESS_INTERVAL.0, |it| {
@@ -269,7 +269,7 @@ fn check_display(result: Result<bool, CliError>) -> Result<bool, CliError> {
 }
 
 /// Waits for the job to finish.
-async fn ended(client: &Client, job: &str) -> Result<(), CliError> {
+pub(crate) async fn ended(client: &Client, job: &str) -> Result<(), CliError> {
     let query = EventQuery {
         follow: true,
         job: Some(job.to_owned()),

@@ -11,11 +11,20 @@ use tar::{Archive, Entry};
 use crate::ContentError;
 use crate::extents::Extents;
 use crate::member::{Attributes, END, Member, Xattrs, padding};
-use crate::walk::walk;
+use crate::walk::{Walker, walk};
 
 /// Writes a directory tree as the directory `top` of an archive. Sockets, pipes and devices are skipped. The result is
 /// consistent only if nothing writes to the tree; [`Snapshot`](crate::Snapshot) copies a tree that is in use.
 pub fn archive(directory: &Path, top: &str, mut to: impl Write) -> Result<(), ContentError> {
+    archive_with(walk, directory, top, &mut to)
+}
+
+pub(crate) fn archive_with(
+    walk: Walker,
+    directory: &Path,
+    top: &str,
+    mut to: &mut dyn Write,
+) -> Result<(), ContentError> {
     let mut linked = HashMap::new();
     walk(directory, &mut |found| {
         let (path, meta) = (Path::new(top).join(found.path), &found.meta);

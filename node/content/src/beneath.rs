@@ -15,13 +15,14 @@ const STEP: OFlags = OFlags::DIRECTORY
     .union(OFlags::RDONLY);
 
 /// Opens a directory below `root`. With `make`, missing components are created with that mode.
-fn walk<'a>(
+pub(crate) fn walk(
     root: impl AsFd,
-    parts: impl Iterator<Item = &'a str>,
+    parts: impl Iterator<Item = impl AsRef<Path>>,
     make: Option<Mode>,
 ) -> io::Result<OwnedFd> {
     let mut at = root.as_fd().try_clone_to_owned()?;
     for part in parts {
+        let part = part.as_ref();
         at = match openat(&at, part, STEP, Mode::empty()) {
             Ok(next) => next,
             Err(Errno::NOENT) if make.is_some() => {

@@ -16,6 +16,7 @@
 mod archive;
 mod beneath;
 mod changes;
+pub mod copy;
 mod destination;
 mod draft;
 mod expand;

@@ -62,24 +62,68 @@ pub fn normalize(
     let mut rewriter = Rewriter {
         top: Path::new(top),
         prefix: None,
-        members: HashMap::new(),
+        members: MemberPaths::default(),
         bytes: 0,
         holes,
         store,
         to,
     };
+    let comment = rewriter.archive(&mut from);
+    comment.map_err(|error| ContentError::unfit("archive", printable(&error)))
+}
+
+/// The message of an error, which may quote an archive.
+pub(crate) fn printable(error: &io::Error) -> String {
+    let problem = error.to_string().chars().take(300).collect::<String>();
+    problem.replace(char::is_control, "?")
+}
+
+pub(crate) type StrictEntry<'a, 'b, 'c> = Entry<'a, Strict<'b, &'c mut dyn Read>>;
+
+/// Visits the members of an archive with their paths, reads the input to its end, and returns the archive's comment.
+/// Fails if the archive is compressed, truncated or damaged.
+pub(crate) fn each_entry(
+    mut from: &mut dyn Read,
+    visit: &mut dyn FnMut(&mut StrictEntry<'_, '_, '_>, &Path) -> io::Result<()>,
+) -> io::Result<Option<String>> {
     let mut start = Vec::new();
-    let read = from.by_ref().take(8).read_to_end(&mut start);
-    let comment = read.and_then(|_| {
-        if COMPRESSED.iter().any(|magic| start.starts_with(magic)) {
-            return Err(io::Error::other("it is compressed; decompress it first"));
+    (&mut from).take(8).read_to_end(&mut start)?;
+    if COMPRESSED.iter().any(|magic| start.starts_with(magic)) {
+        return Err(io::Error::other("it is compressed; decompress it first"));
+    }
+    let from: &mut dyn Read = &mut start.as_slice().chain(from);
+    let budget = &Cell::new(MAX_HEADERS);
+    let mut archive = Archive::new(Strict { from, budget });
+    let (mut comment, mut has_members) = (None, false);
+    for entry in archive.entries()? {
+        let mut entry = entry.map_err(|error| match has_members {
+            false => io::Error::other("it is truncated, or not a tar archive"),
+            true => error,
+        })?;
+        if entry.header().entry_type() == EntryType::XGlobalHeader {
+            let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
+            let record = records.find(|record| record.key() == Ok("comment"));
+            comment = record.and_then(|record| Some(record.value().ok()?.to_owned()));
+            continue;
         }
-        rewriter.archive(start.as_slice().chain(from))
-    });
-    comment.map_err(|error| {
-        let problem = error.to_string().chars().take(300).collect::<String>();
-        ContentError::unfit("archive", problem.replace(char::is_control, "?"))
-    })
+        has_members = true;
+        budget.set(u64::MAX);
+        let path = entry.path()?.into_owned();
+        let failed = |error| io::Error::other(format!("member `{}`: {error}", path.display()));
+        visit(&mut entry, &path).map_err(failed)?;
+        budget.set(MAX_HEADERS);
+    }
+    // A zeroed block in the middle looks like the end.
+    let rest = archive.into_inner().from;
+    let mut block = vec![0; CHUNK];
+    while let count @ 1.. = rest.read(&mut block)? {
+        if block[..count].iter().any(|byte| *byte != 0) {
+            return Err(io::Error::other(
+                "it is damaged: data follows its end marker",
+            ));
+        }
+    }
+    Ok(comment)
 }
 
 /// Fails at the end of the input, which a complete archive never reaches, and when `budget` is used up.
@@ -110,11 +154,57 @@ enum Seen {
     Symlink,
 }
 
+/// The paths of an archive's members so far.
+#[derive(Default)]
+pub(crate) struct MemberPaths(HashMap<PathBuf, Seen>);
+
+impl MemberPaths {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Each path, and whether it is a directory. That includes the directories that have no member of their own.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Path, bool)> {
+        let all = self.0.iter();
+        all.map(|(path, seen)| (&**path, matches!(seen, Seen::Parent | Seen::Directory)))
+    }
+
+    /// Fails if unpacking the member would write through a symbolic link or twice to one path.
+    pub(crate) fn add(&mut self, path: &Path, member: Member<'_>) -> io::Result<()> {
+        let seen = match member {
+            Member::Directory => Seen::Directory,
+            Member::Symlink(_) => Seen::Symlink,
+            Member::HardLink(target) if self.0.get(target) != Some(&Seen::File) => {
+                return Err(io::Error::other("it is a hard link to no earlier file"));
+            }
+            Member::HardLink(_) | Member::File(_) => Seen::File,
+        };
+        for parent in path.ancestors().skip(1) {
+            match self.0.get(parent) {
+                Some(Seen::Parent | Seen::Directory) => break,
+                Some(_) => return Err(io::Error::other("it is below a symbolic link or a file")),
+                None => drop(self.0.insert(parent.to_owned(), Seen::Parent)),
+            }
+        }
+        match self.0.insert(path.to_owned(), seen) {
+            Some(Seen::Parent | Seen::Directory) if seen == Seen::Directory => {}
+            Some(_) => return Err(io::Error::other("its path occurs twice")),
+            None => {}
+        }
+        if self.0.len() > MAX_MEMBERS {
+            return Err(io::Error::other(format!(
+                "there are more than {MAX_MEMBERS} files"
+            )));
+        }
+        Ok(())
+    }
+}
+
 struct Rewriter<'a, W> {
     top: &'a Path,
     /// The directory of the input that becomes `top`; known from the first member on.
     prefix: Option<&'a Path>,
-    members: HashMap<PathBuf, Seen>,
+    members: MemberPaths,
     bytes: u64,
     holes: Holes,
     store: &'a Store,
@@ -122,37 +212,8 @@ struct Rewriter<'a, W> {
 }
 
 impl<W: Write> Rewriter<'_, W> {
-    fn archive(&mut self, from: impl Read) -> io::Result<Option<String>> {
-        let budget = &Cell::new(MAX_HEADERS);
-        let mut archive = Archive::new(Strict { from, budget });
-        let mut comment = None;
-        for entry in archive.entries()? {
-            let mut entry = entry.map_err(|error| match self.prefix {
-                None => io::Error::other("it is truncated, or not a tar archive"),
-                Some(_) => error,
-            })?;
-            if entry.header().entry_type() == EntryType::XGlobalHeader {
-                let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
-                let record = records.find(|record| record.key() == Ok("comment"));
-                comment = record.and_then(|record| Some(record.value().ok()?.to_owned()));
-                continue;
-            }
-            budget.set(u64::MAX);
-            let path = entry.path()?.into_owned();
-            let failed = |error| io::Error::other(format!("member `{}`: {error}", path.display()));
-            self.member(&mut entry, &path).map_err(failed)?;
-            budget.set(MAX_HEADERS);
-        }
-        // A zeroed block in the middle looks like the end.
-        let mut rest = archive.into_inner().from;
-        let mut block = vec![0; CHUNK];
-        while let count @ 1.. = rest.read(&mut block)? {
-            if block[..count].iter().any(|byte| *byte != 0) {
-                return Err(io::Error::other(
-                    "it is damaged: data follows its end marker",
-                ));
-            }
-        }
+    fn archive(&mut self, from: &mut dyn Read) -> io::Result<Option<String>> {
+        let comment = each_entry(from, &mut |entry, path| self.member(entry, path))?;
         if self.members.is_empty() {
             return Err(io::Error::other("it has no members"));
         }
@@ -183,9 +244,6 @@ impl<W: Write> Rewriter<'_, W> {
             }
             EntryType::Link => {
                 let target = self.rebase(&entry.link_name()?.unwrap_or_default())?;
-                if !matches!(self.members.get(&target), Some(Seen::File)) {
-                    return Err(io::Error::other("it is a hard link to no earlier file"));
-                }
                 self.add(&path, &attributes, Member::HardLink(&target))
             }
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
@@ -221,29 +279,10 @@ impl<W: Write> Rewriter<'_, W> {
 
     /// Checks a member against the earlier ones, and writes its header.
     fn add(&mut self, path: &Path, attributes: &Attributes, member: Member<'_>) -> io::Result<()> {
-        let seen = match member {
-            Member::Directory => Seen::Directory,
-            _ if path == self.top => return Err(io::Error::other("it must be a directory")),
-            Member::Symlink(_) => Seen::Symlink,
-            Member::HardLink(_) | Member::File(_) => Seen::File,
-        };
-        for parent in path.ancestors().skip(1) {
-            match self.members.get(parent) {
-                Some(Seen::Parent | Seen::Directory) => break,
-                Some(_) => return Err(io::Error::other("it is below a symbolic link or a file")),
-                None => drop(self.members.insert(parent.to_owned(), Seen::Parent)),
-            }
+        if path == self.top && !matches!(member, Member::Directory) {
+            return Err(io::Error::other("it must be a directory"));
         }
-        match self.members.insert(path.to_owned(), seen) {
-            Some(Seen::Parent | Seen::Directory) if seen == Seen::Directory => {}
-            Some(_) => return Err(io::Error::other("its path occurs twice")),
-            None => {}
-        }
-        if self.members.len() > MAX_MEMBERS {
-            return Err(io::Error::other(format!(
-                "there are more than {MAX_MEMBERS} files"
-            )));
-        }
+        self.members.add(path, member)?;
         self.to.write_all(&attributes.header(path, member)?)
     }
 
@@ -279,7 +318,7 @@ impl<W: Write> Rewriter<'_, W> {
     }
 }
 
-fn attributes(entry: &mut Entry<'_, impl Read>) -> io::Result<Attributes> {
+pub(crate) fn attributes(entry: &mut Entry<'_, impl Read>) -> io::Result<Attributes> {
     let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
     if records.any(|record| record.key_bytes().starts_with(b"GNU.sparse.")) {
         let problem =

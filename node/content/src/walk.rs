@@ -76,14 +76,39 @@ pub(crate) fn walk(
     visit: &mut dyn FnMut(&Found<'_>) -> io::Result<()>,
 ) -> Result<bool, ContentError> {
     let top = File::open(root).map_err(|error| ContentError::io("read", root, error))?;
+    walk_from(root, &top, OsStr::new("."), visit)
+}
+
+/// Like [`walk`], but `root` may also be a file, or a symbolic link, which is not followed.
+pub(crate) fn walk_any(
+    root: &Path,
+    visit: &mut dyn FnMut(&Found<'_>) -> io::Result<()>,
+) -> Result<bool, ContentError> {
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    // The working directory may be closed to this user, and an absolute path does not need it.
+    let start = if root.is_absolute() { "/" } else { "." };
+    let start = rustix::fs::open(start, flags, Mode::empty());
+    let start = start.map_err(|error| ContentError::io("read", root, error.into()))?;
+    walk_from(root, &start.into(), root.as_os_str(), visit)
+}
+
+fn walk_from(
+    root: &Path,
+    parent: &File,
+    name: &OsStr,
+    visit: &mut dyn FnMut(&Found<'_>) -> io::Result<()>,
+) -> Result<bool, ContentError> {
     let mut walk = Walk {
         root,
         visit,
         is_complete: true,
     };
-    walk.entry(&top, OsStr::new("."), Path::new(""), 0)?;
+    walk.entry(parent, name, Path::new(""), 0)?;
     Ok(walk.is_complete)
 }
+
+pub(crate) type Walker =
+    fn(&Path, &mut dyn FnMut(&Found<'_>) -> io::Result<()>) -> Result<bool, ContentError>;
 
 struct Walk<'a> {
     root: &'a Path,
@@ -114,7 +139,14 @@ impl Walk<'_> {
             Err(error) if error.kind() == io::ErrorKind::NotFound && depth > 0 => {
                 self.is_complete = false;
             }
-            Err(error) => return Err(ContentError::from_io("read", self.root.join(path), error)),
+            Err(error) => {
+                let path = self.root.join(path);
+                return Err(ContentError::from_io(
+                    "read",
+                    path.components().as_path(),
+                    error,
+                ));
+            }
         }
         Ok(())
     }

@@ -76,6 +76,28 @@ pub enum CommandError {
     /// The runtime reported no exit code.
     #[error("the container runtime reported no exit code")]
     UnknownExit,
+    /// The source or the destination of a copy is unfit.
+    #[error(transparent)]
+    Copy(#[from] starling_content::ContentError),
+    /// The source of a copy does not exist in the container, or the directory of its destination.
+    #[error("`{0}`: no such file or directory in the container")]
+    NoSuchPath(String),
+    /// The runtime has failed to look a path up.
+    #[error(
+        "`{0}`: the container runtime cannot reach this path; check that its parents are directories"
+    )]
+    UnreadablePath(String),
+    /// Docker would use the directory that the mount hides.
+    #[error(
+        "Docker cannot copy files in `{0}`, which is not on a disk; use another path, or `starling exec` with `cat` or `tar`"
+    )]
+    InMemory(String),
+    /// The runtime's archive has no end.
+    #[error("the files changed during the copy; try again")]
+    SourceChanged,
+    /// An upload to a container could not be stored on its node.
+    #[error("cannot store the upload in the node's data directory: {0}")]
+    Spool(#[source] io::Error),
 }
 
 /// Formats a timeout for a message, such as `50ms`, `30s`, `10m` or `2m8s`.

@@ -26,6 +26,7 @@ use tokio::sync::mpsc::Receiver;
 use tokio::sync::mpsc::error::TryRecvError;
 
 use crate::containers::{Containers, ContainersConfig};
+use crate::copy::{FileCopy, STEP};
 use crate::devices::Devices;
 use crate::error::CommandError;
 use crate::floating_ports::FloatingPorts;
@@ -347,6 +348,24 @@ impl Executors {
         let pid = self.processes.task_pids().of(key);
         let pid = pid.ok_or(CommandError::NotRunning)?;
         Ok(self.inside.run_dialogue(key, pid, dialogue).await?)
+    }
+
+    /// Copies files into or out of a process task or container. Returns an exit code, as a command would.
+    pub async fn copy(
+        &self,
+        key: (TaskId, Epoch),
+        copy: FileCopy,
+        mut dialogue: Dialogue,
+    ) -> Result<i32, CommandError> {
+        self.freezer.until(key, false).await;
+        if self.containers.knows(key) {
+            let copied = self.containers.copy(key, copy, dialogue, self.dir()).await;
+            return copied.map(|()| 0);
+        }
+        let pid = self.processes.task_pids().of(key);
+        let pid = pid.ok_or(CommandError::NotRunning)?;
+        dialogue.command = Vec::from_iter(serde_json::to_string(&copy));
+        Ok(self.inside.run_step(key, pid, STEP, dialogue).await?)
     }
 
     /// An address at which a container's own ports are reached from here, if it has one.

@@ -2,6 +2,7 @@
 //! processes and virtual machines of `starling-runner`, whose API this package re-exports.
 
 mod containers;
+mod copy;
 mod devices;
 mod error;
 mod executors;
@@ -20,6 +21,7 @@ pub use containers::{
     PrefetchError, RecordedImages, Resolvers, SharedNetwork, Sockets, VOLUME_ROOT, identify,
     image_runs, processors_for, secret_variable, share_with_group, shared_networks,
 };
+pub use copy::FileCopy;
 pub use devices::{Declaration, DeclarationError, Devices};
 pub use error::{CommandError, RuntimeError};
 pub use executors::{ExecEvents, Executors, TaskNetwork};
@@ -36,7 +38,7 @@ pub use starling_runner::{
 };
 
 /// Runs the hidden subcommand with the arguments after it. It becomes the task's program, the runner's watchdog, the
-/// supervisor of a task group or a guard. If a task cannot start, it reports that to the runner and exits
+/// supervisor of a task group, a guard or one end of a copy. If a task cannot start, it reports that to the runner and exits
 /// with 127. Call it before any thread is started.
 pub fn enter_main(args: impl IntoIterator<Item = OsString>) -> ! {
     let mut args = args.into_iter().peekable();
@@ -59,6 +61,10 @@ pub fn enter_main(args: impl IntoIterator<Item = OsString>) -> ! {
                 1
             }),
         );
+    }
+    if args.next_if(|word| word == copy::STEP).is_some() {
+        let copied = copy::step_main(args).inspect_err(|error| eprintln!("{error}"));
+        std::process::exit(i32::from(copied.is_err()));
     }
     starling_runner::enter_main(args)
 }

@@ -14,6 +14,7 @@ mod group;
 mod health;
 mod items;
 pub mod middlewares;
+mod one_off;
 mod parse;
 mod partition;
 mod pipeline;
@@ -38,6 +39,7 @@ use starling_spec::{Group, JobSpec, Metric, Restart, Sharing, Sizing, SpecError,
 
 pub use batch::launch_from_request;
 pub use from_spec::request_from_spec;
+pub use one_off::one_off;
 pub use partition::{lacks_partition_policy, supports_waiting};
 pub use project::{amount, check_project_name, project_settings};
 pub use schedule::fill_in_time_zone;

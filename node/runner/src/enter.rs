@@ -233,6 +233,13 @@ fn join(plan: &Plan) -> String {
     become_program(plan)
 }
 
+/// Moves this process into a task, for a step that [`Inside::run_step`](crate::inside::Inside::run_step) has started.
+/// Returns the step's arguments, or a message for users. Call it before any thread is started.
+pub fn join_task(args: impl IntoIterator<Item = OsString>) -> Result<Vec<OsString>, String> {
+    let plan = Plan::from_args(args).ok_or("invalid arguments for the enter step")?;
+    prepare(&plan).map(|()| plan.arguments)
+}
+
 /// Returns only if the program does not start, or when a virtual machine has ended.
 fn execute(plan: &Plan, status_pipe: Option<&File>) -> End {
     if plan.supervise {

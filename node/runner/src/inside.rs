@@ -27,7 +27,7 @@ use crate::runner::{Key, resolve};
 use crate::terminal::{Size, Terminal};
 
 /// Maximum size of an output chunk, in bytes.
-const CHUNK_SIZE: usize = 16 * 1024;
+const CHUNK_SIZE: usize = 64 * 1024;
 /// Maximum wait for a task's `enter` step.
 const ENTER_TIMEOUT: Duration = Duration::from_secs(15);
 const ENTER_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -87,7 +87,7 @@ impl Inside {
     /// Dropping the future kills the command.
     pub async fn run(&self, key: Key, pid: u32, command: &[String]) -> Result<(), InsideError> {
         let context = self.context(key, pid).await?;
-        let mut command = self.command(pid, &context, command)?;
+        let mut command = self.command(pid, &context, INSIDE, command)?;
         command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -113,49 +113,14 @@ impl Inside {
         if dialogue.terminal.is_some() && context.get("TERM").is_none() {
             context.set("TERM", "xterm-256color");
         }
-        let mut command = self.command(pid, &context, &dialogue.command)?;
+        let mut command = self.command(pid, &context, INSIDE, &dialogue.command)?;
         command.kill_on_drop(true);
-        let Dialogue {
-            terminal,
-            mut input,
-            output,
-            ..
-        } = dialogue;
-        let Some(size) = terminal else {
-            command
-                .process_group(0)
-                .stdin(Stdio::piped())
-                .stdout(Stdio::piped())
-                .stderr(Stdio::piped());
-            let mut child = command.spawn().map_err(InsideError::Io)?;
-            let mut running = Running(child.id());
-            let (out, err) = (child.stdout.take(), child.stderr.take());
-            let mut stdin = child.stdin.take();
-            let typed = async {
-                while let Some(typed) = input.recv().await {
-                    match (typed, &mut stdin) {
-                        (Typed::Bytes(bytes), Some(to)) => {
-                            let written = to.write_all(&bytes).await;
-                            if written.is_err() {
-                                stdin = None;
-                            }
-                        }
-                        (Typed::End, _) => stdin = None,
-                        _ => {}
-                    }
-                }
-                // The client disconnected.
-            };
-            let finished = async {
-                let out = forward(out, &output, CommandOutput::Out);
-                tokio::join!(out, forward(err, &output, CommandOutput::Err));
-                running.wait(&mut child).await
-            };
-            tokio::select! {
-                status = finished => return status.map(exit_code),
-                () = typed => return Err(InsideError::Disconnected),
-            }
+        let Some(size) = dialogue.terminal else {
+            return relay(spawn_with_pipes(&mut command)?, dialogue, true).await;
         };
+        let Dialogue {
+            mut input, output, ..
+        } = dialogue;
         let (terminal, [stdin, stdout, stderr]) = Terminal::open(size).map_err(InsideError::Io)?;
         command.stdin(stdin).stdout(stdout).stderr(stderr);
         let mut child = command.spawn().map_err(InsideError::Io)?;
@@ -190,6 +155,20 @@ impl Inside {
         }
     }
 
+    /// Like [`Self::run_dialogue`], for a step of this program that calls [`crate::join_task`]. The command has its
+    /// arguments. The step is not killed: it must clean up and exit when its pipes close.
+    pub async fn run_step(
+        &self,
+        key: Key,
+        pid: u32,
+        step: &str,
+        dialogue: Dialogue,
+    ) -> Result<i32, InsideError> {
+        let context = self.context(key, pid).await?;
+        let mut command = self.command(pid, &context, step, &dialogue.command)?;
+        relay(spawn_with_pipes(&mut command)?, dialogue, false).await
+    }
+
     async fn context(&self, key: Key, pid: u32) -> Result<TaskContext, InsideError> {
         let entered = timeout(ENTER_TIMEOUT, await_program(pid, &self.enter_args)).await;
         entered.map_err(|_| InsideError::Starting)??;
@@ -202,16 +181,20 @@ impl Inside {
         &self,
         pid: u32,
         context: &TaskContext,
+        step: &str,
         command: &[String],
     ) -> Result<Command, InsideError> {
         let gone = InsideError::ProcessGone;
         let (name, arguments) = command.split_first().ok_or(InsideError::EmptyCommand)?;
         let dir = fs::read_link(format!("/proc/{pid}/cwd")).map_err(gone)?;
         let path = context.get("PATH").unwrap_or_default();
-        let program = resolve(name, path, &dir).map_err(|reason| InsideError::Program {
-            name: name.clone(),
-            reason,
-        })?;
+        let program = match step {
+            INSIDE => resolve(name, path, &dir).map_err(|reason| InsideError::Program {
+                name: name.clone(),
+                reason,
+            })?,
+            _ => PathBuf::new(),
+        };
         let is_root = rustix::process::geteuid().is_root();
         let status = fs::read_to_string(format!("/proc/{pid}/status")).map_err(gone)?;
         let is_isolated = context
@@ -247,13 +230,57 @@ impl Inside {
         let mut command = Command::new(&self.exe);
         command
             .args(&self.enter_args)
-            .arg(INSIDE)
+            .arg(step)
             .args(plan.to_args())
             .env_clear()
             // The directory may exist only in the task's mount namespace.
             .current_dir(if is_isolated { "/".into() } else { dir });
         context.pass_to_step(command.as_std_mut());
         Ok(command)
+    }
+}
+
+fn spawn_with_pipes(command: &mut Command) -> Result<Child, InsideError> {
+    command
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    command.spawn().map_err(InsideError::Io)
+}
+
+/// Connects the pipes of a command to its client, and returns its exit code. With `kills`, a disconnect kills it.
+async fn relay(mut child: Child, dialogue: Dialogue, kills: bool) -> Result<i32, InsideError> {
+    // Dropped before `child`, whose descendants cannot be found once it is dead.
+    let mut running = Running(child.id().filter(|_| kills));
+    let Dialogue {
+        mut input, output, ..
+    } = dialogue;
+    let (out, err) = (child.stdout.take(), child.stderr.take());
+    let mut stdin = child.stdin.take();
+    let typed = async {
+        while let Some(typed) = input.recv().await {
+            match (typed, &mut stdin) {
+                (Typed::Bytes(bytes), Some(to)) => {
+                    let written = to.write_all(&bytes).await;
+                    if written.is_err() {
+                        stdin = None;
+                    }
+                }
+                (Typed::End, _) => stdin = None,
+                _ => {}
+            }
+        }
+        // The client disconnected.
+    };
+    let finished = async {
+        let out = forward(out, &output, CommandOutput::Out);
+        tokio::join!(out, forward(err, &output, CommandOutput::Err));
+        running.wait(&mut child).await
+    };
+    tokio::select! {
+        status = finished => status.map(exit_code),
+        () = typed => Err(InsideError::Disconnected),
     }
 }
 

@@ -236,6 +236,7 @@ impl Launch {
     /// effect if neither is possible.
     pub fn keep_anonymous_volumes(&mut self, spec: &JobSpec) {
         let service = match spec.project.is_empty() || spec.run_of.is_some() {
+            _ if spec.is_one_off() => return,
             true if spec.restart == Restart::Never && spec.replaces.is_none() => return,
             true => String::new(),
             false => format!("{}/{}", spec.project, spec.name),

@@ -35,7 +35,7 @@ mod watchdog;
 pub use cgroup::has_systemd;
 pub use client::{ExecConfig, Processes, RunnerPid};
 pub use clock::{is_cancelled, monotonic};
-pub use enter::enter_main;
+pub use enter::{enter_main, join_task};
 pub use error::{ExecError, InsideError, UserError};
 pub use executor::Executor;
 pub use for_user::{become_owner, start_for_owner};

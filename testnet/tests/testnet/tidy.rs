@@ -29,7 +29,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("node/content", "replace spec types"),
     ("node/runner", "placement replace units wire"),
     ("node/daemon/outbound", "lookup spawn"),
-    ("node/exec", "outbound replace runner spawn units wire"),
+    ("node/exec", "content outbound replace runner spawn units wire"),
     ("node/api", "lookup units"),
     ("node/request", "api placement spec types"),
     ("node/jobfile", "api content request spec units"),

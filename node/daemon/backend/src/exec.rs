@@ -6,11 +6,11 @@ use data_encoding::BASE64;
 use futures::stream;
 use parking_lot::Mutex;
 use starling_api::{
-    ApiError, Event, EventKind, ExecInput, ExecOutput, ExecRequest, ItemStream, LogChunk,
-    LogStream, NodeRef, TerminalSize, codes,
+    ApiError, CopyRequest, Event, EventKind, ExecInput, ExecOutput, ExecRequest, ItemStream,
+    LogChunk, LogStream, NodeRef, TerminalSize, codes,
 };
 use starling_engine::Engine;
-use starling_exec::{CommandOutput, Dialogue, Executors, Size, Typed, forward_port};
+use starling_exec::{CommandOutput, Dialogue, Executors, FileCopy, Size, Typed, forward_port};
 use starling_http::TaskRef;
 use starling_peer::call;
 use starling_services::task_port::Port;
@@ -53,6 +53,56 @@ const fn size(size: TerminalSize) -> Size {
     Size {
         columns: size.columns,
         rows: size.rows,
+    }
+}
+
+fn file_copy(request: CopyRequest) -> FileCopy {
+    match request {
+        CopyRequest::Upload { path, name } => FileCopy::Upload { path, name },
+        CopyRequest::Download { path, follow_link } => FileCopy::Download {
+            path,
+            follows_link: follow_link,
+        },
+    }
+}
+
+/// Checks a request, and describes it for its event. `own_command` is that of a one-off container.
+fn describe(
+    request: &ExecRequest,
+    own_command: Option<&[String]>,
+    task: &str,
+) -> Result<String, ApiError> {
+    let running =
+        |command: &[String]| Ok(format!("running `{}` in task {task}", command.join(" ")));
+    let copying = |direction, path: &str| match path.is_empty() || path.contains('\0') {
+        true => Err(ApiError::invalid(
+            "path",
+            "the path is invalid",
+            "specify a file or directory of the task",
+        )),
+        false => Ok(format!("copying {direction} `{path}` in task {task}")),
+    };
+    match (
+        request.port,
+        &request.copy,
+        &request.command[..],
+        own_command,
+    ) {
+        (Some(port), None, ..) => Ok(format!("connection to port {port} of task {task}")),
+        (None, Some(CopyRequest::Upload { path, .. }), [], _) => copying("to", path),
+        (None, Some(CopyRequest::Download { path, .. }), [], _) => copying("from", path),
+        (_, Some(_), ..) => Err(ApiError::invalid(
+            "copy",
+            "it excludes a command and a port",
+            "specify only one of them",
+        )),
+        (None, None, [], Some(command)) => running(command),
+        (None, None, command @ [program, ..], _) if !program.is_empty() => running(command),
+        (None, None, ..) => Err(ApiError::invalid(
+            "command",
+            "no command given",
+            "specify a program and its arguments, for example sh",
+        )),
     }
 }
 
@@ -109,13 +159,6 @@ impl NodeService {
         request: ExecRequest,
         by: NodeRef,
     ) -> Result<ItemStream<ExecOutput>, ApiError> {
-        if request.port.is_none() && request.command.first().is_none_or(String::is_empty) {
-            return Err(ApiError::invalid(
-                "command",
-                "no command given",
-                "specify a program and its arguments, for example sh",
-            ));
-        }
         if !self.sessions.allows {
             let text = "exec is disabled on this node";
             return Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy(
@@ -129,13 +172,23 @@ impl NodeService {
             let spec = job.and_then(|job| job.spec);
             let port = port.and_then(|port| Some(Port::of(spec?, port, Transport::Tcp)));
             let is_vm = spec.is_some_and(|spec| spec.vm.is_some());
+            let own_command = spec
+                .filter(|spec| spec.is_one_off())
+                .map(|spec| spec.command.clone());
             let me = views::node_ref(engine, &engine.gossip().me());
             let name = names::task(engine, task);
-            (held.map(|held| held.epoch), is_vm, port, me, name)
+            (
+                held.map(|held| held.epoch),
+                is_vm,
+                own_command,
+                port,
+                me,
+                name,
+            )
         };
-        let (epoch, is_vm, port, me, name) = self.read(found).await?;
+        let (epoch, is_vm, own_command, port, me, name) = self.read(found).await?;
         if is_vm && port.is_none() {
-            let text = "cannot run a command in a virtual machine";
+            let text = "cannot run a command in a virtual machine, or copy its files";
             return Err(ApiError::new(codes::IMPOSSIBLE, text).with_remedy(
                 "use `starling logs` to see its console, or publish port 22 to log in",
             ));
@@ -147,11 +200,9 @@ impl NodeService {
             )
         };
         let epoch = epoch.ok_or_else(not_running)?;
+        let what = describe(&request, own_command.as_deref(), &name)?;
         let (open, input) = self.sessions.begin()?;
-        let what = match request.port {
-            Some(port) => format!("connection to port {port} of task {name}"),
-            None => format!("running `{}` in task {name}", request.command.join(" ")),
-        };
+        let copy = request.copy.map(file_copy);
         self.emit_exec_event(task, &what, me, by);
         let (output, received) = mpsc::channel(QUEUE);
         let dialogue = Dialogue {
@@ -164,14 +215,18 @@ impl NodeService {
         let executors = self.sessions.executors.clone();
         let ended = async move {
             let key = (task, epoch);
-            let code = match port {
-                Some(port) => match port.address(&executors.network(), key).await {
+            let code = match (port, copy) {
+                (Some(port), _) => match port.address(&executors.network(), key).await {
                     Ok(at) => forward_port(at, dialogue)
                         .await
                         .map_err(|error| error.to_string()),
                     Err(error) => Err(error.to_string()),
                 },
-                None => executors
+                (None, Some(copy)) => executors
+                    .copy(key, copy, dialogue)
+                    .await
+                    .map_err(|error| error.to_string()),
+                (None, None) => executors
                     .run_interactive(key, dialogue)
                     .await
                     .map_err(|error| error.to_string()),

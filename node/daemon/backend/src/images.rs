@@ -188,10 +188,16 @@ impl Cluster {
             let same = previous
                 .as_ref()
                 .filter(|it| recorded_name(it) == Some(&name));
-            let chosen = choose(
-                &self.candidates(&offers, (&spec.project, &name)),
-                same.map(|job| Previous::of(job, "")).as_ref(),
-            );
+            let recorded = same.map(|job| Previous::of(job, ""));
+            let chosen = match recorded {
+                Some(service) if container.is_one_off() && !service.ids.is_empty() => {
+                    service.ids.into_iter().map(|id| (id, false)).collect()
+                }
+                _ => choose(
+                    &self.candidates(&offers, (&spec.project, &name)),
+                    recorded.as_ref(),
+                ),
+            };
             self.record(
                 container,
                 chosen,
@@ -275,15 +281,18 @@ impl Cluster {
         resolved.previous = found.into_iter().map(|it| it.image).collect();
     }
 
-    /// The job that a new one replaces, or else the latest one with its project and name.
+    /// The job that a new one replaces, or else the latest one with its project and name. For a one-off container,
+    /// its service.
     async fn previous(&self, spec: &JobSpec) -> Option<JobDetail> {
         let reference = match spec.replaces {
             Some(job) => job.to_string(),
+            None if spec.is_one_off() => spec.container.as_ref()?.options().one_off,
             None if spec.project.is_empty() => return None,
             None => format!("{}/{}", spec.project, spec.name),
         };
         let (id, owner) = self.find(&reference.parse().ok()?).await.ok()?;
-        self.job_from(id, &owner, false).await.ok()
+        let job = self.job_from(id, &owner, false).await.ok();
+        job.filter(|job| !spec.is_one_off() || job.summary.project == spec.project)
     }
 
     /// The images on the nodes, and those that were just pulled for the project.

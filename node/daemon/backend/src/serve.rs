@@ -31,7 +31,8 @@ use super::node_service::NodeService;
 use crate::offers::offers;
 
 /// Maximum size of a request in bytes.
-const MAX_REQUEST: usize = 64 * 1024;
+/// It covers the largest exec input that the API accepts.
+const MAX_REQUEST: usize = 260 * 1024;
 /// Time for which a request is left unanswered during an injected fault.
 const FAULT_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 

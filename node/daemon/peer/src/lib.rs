@@ -301,6 +301,7 @@ impl PeerRequest {
             | Self::Audit(_)
             | Self::Backup(backup::BackupRequest::Inventory | backup::BackupRequest::HasData(_))
             | Self::Batch(..)
+            | Self::ExecInput { .. }
             | Self::Trigger(_)
             | Self::Secret(secrets::SecretCall::Offer(_) | secrets::SecretCall::Compare { .. })
             | Self::Secret(secrets::SecretCall::BackUp(_) | secrets::SecretCall::HandOver(..))

@@ -27,7 +27,7 @@ pub(super) const GROUPS: [(&str, &str); 9] = [
         "Diagnosis",
         "inspect why events top partitions classes interference profile",
     ),
-    ("Data", "volume secret certificate backup restore"),
+    ("Data", "cp volume secret certificate backup restore"),
     (
         "Machines",
         "up token join drain undrain leave rebalance upgrade service config",

@@ -74,7 +74,7 @@ async fn at_a_terminal(world: &World, task: &str) {
     let request = ExecRequest {
         command: ["sh"].map(str::to_owned).to_vec(),
         terminal: size(91, 17),
-        port: None,
+        ..ExecRequest::default()
     };
     let client = world.client(0);
     let mut output = client.exec(task, &request).await.unwrap();

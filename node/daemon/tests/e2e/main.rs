@@ -18,6 +18,7 @@ mod cluster;
 mod collect;
 mod completions;
 mod containers;
+mod copying;
 mod crash;
 mod damaged;
 mod databases;

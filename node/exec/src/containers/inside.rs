@@ -22,6 +22,7 @@ use tokio::time::{sleep, timeout};
 use super::Containers;
 use super::client::{is_missing, request_failed};
 use super::exits::is_process_of;
+use super::one_off::deferred_command;
 use crate::{CommandError, InsideError};
 
 /// The variable that marks the processes of an interactive command.
@@ -181,7 +182,7 @@ impl Containers {
     }
 
     /// Runs a command in a container, with its input and output. Returns its exit code. Dropping the future kills the
-    /// command.
+    /// command. An empty command stands for that of a one-off container.
     pub(crate) async fn run_dialogue(
         &self,
         key: Key,
@@ -197,6 +198,10 @@ impl Containers {
             input: mut typed,
             output: sender,
         } = dialogue;
+        let command = match command.is_empty() {
+            true => deferred_command(docker, &name).await?,
+            false => command,
+        };
         let marker = format!("{SESSION_VARIABLE}={}.", crate::monotonic());
         let options = CreateExecOptions {
             cmd: Some(command),

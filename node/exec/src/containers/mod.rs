@@ -11,6 +11,7 @@
 mod adopt;
 mod anonymous;
 mod client;
+mod copy;
 mod create;
 mod disk;
 mod exits;
@@ -31,6 +32,7 @@ mod mock;
 pub(crate) mod mounts;
 mod networks;
 mod notes;
+mod one_off;
 mod output;
 mod own_tags;
 mod pause;

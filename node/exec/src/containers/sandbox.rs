@@ -13,7 +13,7 @@ use super::client::{RuntimeClient, StartError};
 use super::{mounts, secrets, storage};
 
 /// The name of the program in the sandbox's root directory.
-const PROGRAM: &str = "starling-sandbox";
+pub(super) const PROGRAM: &str = "starling-sandbox";
 /// The address at which the program is loaded. It is aligned for all page sizes.
 const BASE: u64 = 0x40_0000;
 
@@ -154,12 +154,16 @@ fn is_network_sysctl(key: &str) -> bool {
     key.starts_with("net.") || key.starts_with("net/")
 }
 
-/// Copies the program into a sandbox that has been created.
-pub(super) async fn install(client: &RuntimeClient, name: &str) -> Result<(), StartError> {
+/// Copies the program into a directory of a container that has been created.
+pub(super) async fn install(
+    client: &RuntimeClient,
+    name: &str,
+    directory: &str,
+) -> Result<(), StartError> {
     let arch = &client.facts.arch;
     let program = program(arch).ok_or_else(|| {
         StartError::Refused(format!(
-            "init steps, sidecars, claims, `fs_group` and `subpath` are not supported on {arch}"
+            "init steps, sidecars, claims, `exec --new`, `fs_group` and `subpath` are not supported on {arch}"
         ))
     })?;
     let mut header = tar::Header::new_ustar();
@@ -175,7 +179,7 @@ pub(super) async fn install(client: &RuntimeClient, name: &str) -> Result<(), St
         StartError::Refused(format!("cannot pack the sandbox's program: {error}"))
     })?;
     let options = UploadToContainerOptions {
-        path: "/".to_owned(),
+        path: directory.to_owned(),
         ..UploadToContainerOptions::default()
     };
     let uploaded =

@@ -30,9 +30,9 @@ pub const VOLUME_ROOT: &str = "volume";
 /// The empty image of helper containers.
 const EMPTY_IMAGE: (&str, &str) = ("starling-volume", "empty");
 /// Size of the zero trailer of a tar archive. An empty archive consists only of the trailer.
-const TRAILER_SIZE: usize = 1024;
+pub(super) const TRAILER_SIZE: usize = 1024;
 /// Maximum time for the runtime to read a whole archive.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Number of retries for removing a volume that is still in use, and the delay between them.
 const REMOVAL_TRIES: u32 = 20;
 const REMOVAL_RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -162,7 +162,7 @@ async fn remove(client: &RuntimeClient, container: &str) {
 }
 
 /// Counts the trailing zeros received so far, up to the size of the archive trailer.
-fn zeros(before: usize, piece: &[u8]) -> usize {
+pub(super) fn zeros(before: usize, piece: &[u8]) -> usize {
     let new = piece.iter().rev().take_while(|byte| **byte == 0).count();
     let all = if new == piece.len() {
         before + new

@@ -108,6 +108,9 @@ async fn may_see_command(app: &App, caller: &Caller, event: &Event) -> bool {
 /// Removes the command from the message of an `exec` event. Stored events have only this text.
 fn without_command(message: &str) -> String {
     match message.rsplit_once("` in task ") {
+        Some((_, rest)) if message.starts_with("copying ") => {
+            format!("copying files in task {rest}")
+        }
         Some((_, rest)) => format!("running a command in task {rest}"),
         None if message.starts_with("connection to port ") => message.to_owned(),
         None => "running a command".to_owned(),

@@ -19,8 +19,8 @@ use crate::containers::notes::Note;
 use crate::containers::output::Output;
 use crate::containers::{
     Containers, MAX_CONCURRENT_STARTS, Shared, Sockets, anonymous, create, exits, identity, image,
-    isolated, labels, mounts, networks, remove, resolvers, sandbox, secrets, slices, storage,
-    subpaths,
+    isolated, labels, mounts, networks, one_off, remove, resolvers, sandbox, secrets, slices,
+    storage, subpaths,
 };
 
 /// How long a start waits for a runtime that has not responded since the daemon started. It may be starting too.
@@ -148,6 +148,9 @@ impl Worker {
             Role::Sandbox => sandbox::offer(&mut body, &options),
             Role::Main | Role::Step => sandbox::join(client, &mut body, container, &leader),
         }
+        if container.is_one_off() {
+            one_off::defer_command(client, &mut body).await?;
+        }
         for what in unsupported {
             shared
                 .warn_once(format!(
@@ -195,7 +198,9 @@ impl Worker {
         }
         networks::join_rest(client, &self.name, &container.runtime, &shared.node).await?;
         if self.role == Role::Sandbox {
-            sandbox::install(client, &self.name).await?;
+            sandbox::install(client, &self.name, "/").await?;
+        } else if container.is_one_off() {
+            sandbox::install(client, &self.name, one_off::DIRECTORY).await?;
         }
         self.start_sent = true;
         self.output = Some(Output::from_start(client, self.target()).await);
