@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use starling_api::{JobDetail, TaskState};
 use starling_testing::skipped;
 
-use crate::containers::runtime::{Kind, Runtime, docker};
+use crate::containers::runtime::{Runtime, docker};
 use crate::world::{SOON, World, is_root, program, shell, until};
 
 #[tokio::test]
@@ -41,12 +41,7 @@ async fn a_container_follows_its_ranges_without_a_restart() {
     world.fleet.kill(0, true);
     world.boot(0).await;
     // The next daemon raises the weight and the memory limit, and removes the CPU limit.
-    let unlimited = match Kind::under_test() {
-        Kind::Installed | Kind::Docker29 => "-1".to_owned(),
-        Kind::Podman => docker(&["info", "--format", "{{.NCPU}}00000"]).unwrap(),
-    };
-    let expected = format!("1024 {} 134217728", unlimited.trim());
-    let last = apply(&world, "1..", "16MiB..128MiB", &expected).await;
+    let last = apply(&world, "1..", "16MiB..128MiB", "1024 -1 134217728").await;
     assert_eq!(last, first);
     runtime.end(world).await;
 }

@@ -64,12 +64,12 @@ pub(super) async fn follow(
 
 async fn update(client: &RuntimeClient, name: &str, limits: TaskLimits) -> Result<(), Error> {
     let container = client.docker.inspect_container(name, None).await?;
-    let present = container.host_config.unwrap_or_default();
-    let mut body = body(limits, &present, client.can);
-    // Podman cannot remove a quota, so it is raised to all CPUs.
-    if client.is_podman() && body.cpu_quota == Some(UNLIMITED) {
-        body.cpu_quota = Some(create::CPU_PERIOD * i64::from(client.can.processors));
+    let mut present = container.host_config.unwrap_or_default();
+    // Podman derives this value from the quota, so it does not indicate a fixed limit.
+    if client.is_podman() {
+        present.nano_cpus = None;
     }
+    let body = body(limits, &present, client.can);
     if body == ContainerUpdateBody::default() {
         return Ok(());
     }
