@@ -131,6 +131,8 @@ fn check_task_limits(guest: &mut Guest) {
 
 fn check_freezing(guest: &mut Guest, tasks: &[Task; 2]) {
     for task in tasks {
+        // A freeze skips the processes that are stopped already.
+        guest.ok(&format!("kill -CONT {}", task.pid));
         guest.ok(&format!("starling chaos pause {} --for 10m", task.job));
         guest.until(&format!(
             "grep -x 'frozen 1' {}/cgroup.events",
