@@ -129,35 +129,21 @@ fn check_task_limits(guest: &mut Guest) {
     assert_killed_at(guest, &tasks, 100);
 }
 
-fn check_freezing(guest: &mut Guest, tasks: &[Task; 2]) {
-    for task in tasks {
-        // A freeze skips the processes that are stopped already.
-        guest.ok(&format!("kill -CONT {}", task.pid));
-        guest.ok(&format!("starling chaos pause {} --for 10m", task.job));
-        guest.until(&format!(
-            "grep -x 'frozen 1' {}/cgroup.events",
-            task.cgroup()
-        ));
-    }
+/// A node runs one freeze at a time.
+fn check_freezing(guest: &mut Guest, task: &Task) {
+    let events = format!("{}/cgroup.events", task.cgroup());
+    // A freeze skips the processes that are stopped already.
+    guest.ok(&format!("kill -CONT {}", task.pid));
+    guest.ok(&format!("starling chaos pause {} --for 10m", task.job));
+    guest.until(&format!("grep -x 'frozen 1' {events}"));
     before_and_after_a_reload(guest, |guest| {
-        assert!(
-            cpu_shares(guest, tasks.each_ref())
-                .iter()
-                .all(|share| *share < 0.001)
-        );
+        let [share] = cpu_shares(guest, [task]);
+        assert!(share < 0.001, "{} got {share} while frozen", task.job);
     });
     guest.ok("starling chaos stop");
-    for task in tasks {
-        guest.until(&format!(
-            "grep -x 'frozen 0' {}/cgroup.events",
-            task.cgroup()
-        ));
-    }
-    assert!(
-        cpu_shares(guest, tasks.each_ref())
-            .iter()
-            .all(|share| *share > 0.01)
-    );
+    guest.until(&format!("grep -x 'frozen 0' {events}"));
+    let [share] = cpu_shares(guest, [task]);
+    assert!(share > 0.01, "{} got {share} after the freeze", task.job);
 }
 
 /// Each kind of best-effort task uses an idle CPU, and yields it to each kind of ordinary task.
@@ -226,7 +212,9 @@ fn limits_freezing_priorities_and_isolation_outlast_a_reload_of_systemd() {
 
     let ordinary = start_each(guest, "open", "plain", "");
     check_task_limits(guest);
-    check_freezing(guest, &ordinary);
+    for task in &ordinary {
+        check_freezing(guest, task);
+    }
     check_best_effort(guest, "idle", &ordinary);
     check_isolation(guest, &ordinary);
     check_slice_limit(guest, &ordinary);
