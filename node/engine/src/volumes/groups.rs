@@ -98,8 +98,12 @@ impl Usage {
         !self.policies.is_empty() && !self.pinned && !self.runs_in_minority
     }
 
-    /// Whether a job's usage matters after its tasks have ended. A one-off job without copy options leaves no trace.
+    /// Whether a job's usage matters after its tasks have ended. A one-off job without copy options leaves no trace. Nor
+    /// does a one-off container, whose options would outlast a change of those of its service.
     pub(crate) fn is_lasting(spec: &JobSpec) -> bool {
+        if spec.is_one_off() {
+            return false;
+        }
         !spec.volume_copies.is_empty()
             || !spec.volumes_without_copies().is_empty()
             || spec.restart == Restart::Always
