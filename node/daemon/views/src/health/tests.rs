@@ -65,7 +65,7 @@ fn a_new_service_that_one_node_could_not_start_is_still_starting() {
         timeout_ms: 1_000,
         ..Readiness::default()
     }));
-    world.machines.get_mut(&nodes[1]).unwrap().cannot_start = Some("port in use".into());
+    world.cannot_start(nodes[1], "port in use");
     let id = world.submit(nodes[0], spec).unwrap();
     world.run_for(5 * SECOND);
     let tasks = &world.job(nodes[0], id).unwrap().tasks;
