@@ -55,7 +55,9 @@ impl IngressArgs {
         if is_default && let Some(Ok(authority)) = shared.acme.as_deref().map(acme) {
             self.acme = authority;
         }
-        self.acme_contact = self.acme_contact.take().or(shared.acme_contact.clone());
+        if self.acme_contact.is_none() {
+            self.acme_contact.clone_from(&shared.acme_contact);
+        }
     }
 
     /// None if the node is no ingress.
