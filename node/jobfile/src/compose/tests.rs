@@ -601,7 +601,7 @@ fn a_volume_can_be_left_out_of_backups() {
 }
 
 #[test]
-fn a_floating_address_needs_a_service_with_a_port_on_all_addresses() {
+fn a_floating_address_needs_a_service_with_a_fixed_port() {
     let text = "name: home\nservices:\n  dns:\n    image: x\n    restart: always\n    ports: ['53:53/udp']\n    x-address: 10.0.0.9\n";
     let read = |text: &str| parse(&[("f", text)], Asked::default());
     assert!(read(text).unwrap().jobs[0].job.addresses().eq(["10.0.0.9"]));
@@ -610,7 +610,7 @@ fn a_floating_address_needs_a_service_with_a_port_on_all_addresses() {
         ("restart: always", "x-service: false", "only a service"),
         ("'53:53/udp'", "", "no port"),
         ("10.0.0.9", "fd00::9", "IPv6"),
-        ("'53:", "'10.0.0.9:53:", "cannot be bound"),
+        ("'53:", "'10.0.0.9::", "cannot be dynamic"),
     ] {
         let error = read(&text.replace(from, to)).unwrap_err().to_string();
         assert!(error.starts_with("f:7") && error.contains(cause), "{error}");
