@@ -21,6 +21,11 @@ pub(super) fn of_job(number: u32) -> IpAddr {
     Ipv6Addr::from_bits(0xfd << 120 | (u128::from(number) + 1)).into()
 }
 
+/// The address of a job with a port. Only an IPv4 address has ports of its own.
+pub(super) fn with_ports_of_job(number: u32) -> IpAddr {
+    Ipv4Addr::from_bits(Ipv4Addr::new(192, 0, 2, 100).to_bits() + number).into()
+}
+
 /// For each address with wrong holders, its candidates and the number of checks since they changed.
 pub(super) type Unsettled = SortedMap<IpAddr, (SortedSet<NodeId>, u32)>;
 

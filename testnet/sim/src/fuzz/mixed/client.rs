@@ -266,6 +266,12 @@ impl<'a> Run<'a> {
         if step.verb == "promote-stage" {
             return self.promote_stage(step);
         }
+        if step.verb == "set-ingress" {
+            return self.set_ingress(step);
+        }
+        if step.verb == "one-off" {
+            return self.submit_one_off(step);
+        }
         if step.verb == "rm" {
             return self.remove_results(step);
         }
@@ -301,6 +307,16 @@ impl<'a> Run<'a> {
             return self.wish(step, (entry, request), number, &[value]);
         }
         self.send(node, command, step);
+    }
+
+    /// The job has no number, so only the oracles of volumes and constraints judge it.
+    fn submit_one_off(&mut self, step: &Step) {
+        let service = step.job.and_then(|number| self.jobs.get(&number));
+        if let Some((node, service)) = self.entry(step).zip(service) {
+            let spec = job::one_off(&service.spec, step);
+            self.world.command(node, Command::Submit(Box::new(spec)));
+            self.activate(step);
+        }
     }
 
     /// Removes the finished versions and runs of a job from the owners that the user's node can reach.

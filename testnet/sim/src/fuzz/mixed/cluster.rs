@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use starling_engine::trust::Roster;
 use starling_gossip::{LINK_LABEL, METERED, WIRELESS};
+use starling_placement::constraint::REPLACES_LABEL;
 use starling_placement::subnet::SUBNETS_LABEL;
 use starling_placement::{Capability, items};
 use starling_wire::NodeId;
@@ -17,7 +18,7 @@ use crate::case::{Latency, Machine};
 use crate::sim::{Options, Sink, World};
 
 /// The capabilities that the generated jobs need.
-const CAPABILITIES: [Capability; 11] = [
+const CAPABILITIES: [Capability; 12] = [
     Capability::FILES,
     Capability::PREFETCH,
     Capability::PROCESS_VOLUMES,
@@ -29,6 +30,7 @@ const CAPABILITIES: [Capability; 11] = [
     Capability::DYNAMIC_PORTS,
     Capability::FRAMEWORKS,
     Capability::SECRETS,
+    Capability::SERVICE_TOOLS,
 ];
 /// The project that `isolating` isolates. Only the nodes of that step can run it.
 pub(super) const ISOLATED_PROJECT: &str = "p1";
@@ -39,7 +41,7 @@ pub(super) const NO_SECRETS: &str = "sim-no-secrets";
 pub(super) struct Cluster {
     /// The present identity of each of the plan's nodes.
     pub(super) nodes: Vec<NodeId>,
-    /// The identities that nodes get when they are reinstalled.
+    /// The identities that nodes get when they are reinstalled or replaced.
     pub(super) spares: Vec<(usize, NodeId)>,
 }
 
@@ -51,6 +53,13 @@ pub(super) fn grant(slot: usize, node: NodeId, role: NodeRole) -> Action {
     ];
     let labels = labels.map(|(key, value)| (key.to_owned(), value)).into();
     Action::Grant { node, role, labels }
+}
+
+impl Step {
+    /// Whether another machine succeeds the node of this step.
+    pub(super) fn needs_spare(&self) -> bool {
+        ["reinstall", "replace"].contains(&&*self.verb)
+    }
 }
 
 impl Plan {
@@ -66,7 +75,7 @@ impl Plan {
     }
 
     fn has_addresses(&self) -> bool {
-        self.uses("address") || self.uses("ingress-address")
+        self.uses("address") || self.uses("address-port") || self.uses("ingress-address")
     }
 
     /// Whether the cluster is locked, which needs an admin.
@@ -143,9 +152,9 @@ impl Plan {
 
     pub(super) fn build(&self, trace: Option<Sink>) -> (World, Cluster) {
         let count = self.nodes + self.setting("large", "extra").unwrap_or(0) as usize;
-        let reinstalled = self.steps.iter().filter(|step| step.verb == "reinstall");
+        let of_spares = Vec::from_iter(self.steps.iter().filter(|step| step.needs_spare()));
         let slots: Vec<usize> = (0..count)
-            .chain(reinstalled.flat_map(|step| step.nodes.clone()))
+            .chain(of_spares.iter().map(|step| step.nodes[0]))
             .collect();
         let mut options = Options::new(slots.len());
         options.acquaintances = if self.uses("large") { 8 } else { 16 * count };
@@ -158,6 +167,13 @@ impl Plan {
         options.config.retry_max = Duration::from_secs(30);
         for (slot, machine) in slots.iter().zip(&mut options.machines) {
             self.equip(*slot, machine);
+        }
+        for (step, machine) in of_spares.iter().zip(&mut options.machines[count..]) {
+            if step.verb == "replace" {
+                let new_name = format!("new-{}", machine.name);
+                let old_name = std::mem::replace(&mut machine.name, new_name);
+                machine.labels.push((REPLACES_LABEL.to_owned(), old_name));
+            }
         }
         let mut world = World::new(self.seed, options);
         world.trace_to(trace);

@@ -287,7 +287,13 @@ impl Run<'_> {
                 .volume_copies()
                 .map(|copy| (&copy.volume, copy.node, copy.taken))
                 .collect();
-            (it.gossip().me(), (homes, copies, it.declarations().sum()))
+            let table = (
+                homes,
+                copies,
+                it.declarations().sum(),
+                it.roster().ingress(),
+            );
+            (it.gossip().me(), table)
         });
         let first = tables.next();
         let differing =

@@ -43,7 +43,7 @@ impl Run<'_> {
         let world = &mut self.world;
         match &*step.verb {
             "demote" => self.demote(slot, step)?,
-            "destroy" | "reinstall" | "expel" => {
+            "destroy" | "reinstall" | "expel" | "replace" => {
                 // The user needs an admin.
                 let is_other = |other: &usize| {
                     let node = &self.cluster.nodes[*other];
@@ -54,13 +54,13 @@ impl Run<'_> {
                 (0..self.plan.nodes)
                     .filter(is_other)
                     .find(|it| self.plan.about("workers", *it).is_none())?;
-                if step.verb == "expel" {
+                if ["expel", "replace"].contains(&&*step.verb) {
                     self.expel(node)?;
                 }
                 self.erase(node, Backup::default());
                 self.note_erased();
                 self.destroyed.insert(node);
-                if step.verb == "reinstall" {
+                if step.needs_spare() {
                     let (_, spare) = self
                         .cluster
                         .spares

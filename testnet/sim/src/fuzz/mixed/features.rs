@@ -101,6 +101,7 @@ pub(super) const FEATURES: &[Feature] = &[
     row(SERVICE, 15, "each-node"),
     row(SERVICE, 25, "member"),
     row(SERVICE, 25, "address"),
+    row(SERVICE, 15, "address-port"),
     row(SERVICE, 40, "ready=1..4000"),
     row(UPDATED, 30, "canary=1..2 promote=0..8"),
     row(SERVICE, 20, "waves promote=0..8"),
@@ -124,11 +125,13 @@ pub(super) const FEATURES: &[Feature] = &[
     row(Kind::Operation, 30, "roll-back S N"),
     row(Kind::Operation, 35, "scale S N count=0..5"),
     row(Kind::Operation, 20, "rebalance S N"),
+    row(Kind::Operation, 25, "one-off S N ms=100..20000"),
     row(Kind::Operation, 25, "stop J N"),
     row(Kind::Operation, 30, "start S N"),
     row(Kind::Operation, 35, "retry B N"),
     row(Kind::Operation, 25, "rm J N"),
     row(Kind::Operation, 25, "quota N project=0..2 cpu=1500..8000 weight=500..4000"),
+    row(Kind::Operation, 10, "set-ingress port=1..3"),
     row(Kind::Operation, 30, "drain N s=0..10"),
     row(Kind::Operation, 15, "cordon N"),
     row(Kind::Operation, 20, "leave N"),
@@ -154,6 +157,7 @@ pub(super) const FEATURES: &[Feature] = &[
     row(Kind::Fault, 15, "restore N"),
     row(Kind::Fault, 40, "demote N returns=0..1"),
     row(Kind::Fault, 25, "expel N"),
+    row(Kind::Fault, 15, "replace N"),
 ];
 
 pub(in crate::fuzz) fn feature_names() -> Vec<&'static str> {
@@ -164,7 +168,15 @@ pub(in crate::fuzz) fn feature_names() -> Vec<&'static str> {
 pub(super) const OTHER_STEPS: [&str; 4] = ["wait ms=0..86400000", "heal", "boot", "backup"];
 
 /// The features that lock the cluster.
-pub(super) const NEEDS_LOG: [&str; 5] = ["locked", "workers", "isolating", "demote", "expel"];
+pub(super) const NEEDS_LOG: [&str; 7] = [
+    "locked",
+    "workers",
+    "isolating",
+    "demote",
+    "expel",
+    "replace",
+    "set-ingress",
+];
 
 /// A set of features, with one bit for each row.
 pub(super) type Set = u128;

@@ -37,7 +37,7 @@ fn vacancies(machine: &Machine, spec: &JobSpec) -> u32 {
     let repels = |other: &JobSpec| {
         names(&spec.sharing.apart, other)
             || (other.project == spec.project && other.sharing.apart.contains(&spec.name))
-            || (spec.sharing.each_node && other.name == spec.name)
+            || ((spec.sharing.each_node || spec.has_floating_ports()) && other.name == spec.name)
             || spec.expose.iter().any(|port| *port != 0 && other.expose.contains(port))
             // The simulator cannot know the slowdown that the nodes predict.
             || spec.max_slowdown.max(other.max_slowdown) > 0

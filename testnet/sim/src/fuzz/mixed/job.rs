@@ -5,10 +5,11 @@ use std::time::Duration;
 use starling_placement::{Priority, subnet};
 use starling_wire::after::{After, Condition};
 use starling_wire::job::{Partition, Reconcile};
+use starling_wire::options::ContainerOptions;
 use starling_wire::sizing::{Bounds, PerformanceTarget, TargetSource};
 use starling_wire::update::Order;
 use starling_wire::{
-    Container, CopyPolicy, Digest, JobFile, JobSpec, Readiness, Restart, Schedule, SetMember,
+    Container, CopyPolicy, Digest, JobFile, JobSpec, Port, Readiness, Restart, Schedule, SetMember,
     Sizing, Update,
 };
 
@@ -49,6 +50,33 @@ pub(super) fn with_version(spec: &JobSpec, version: u32) -> JobSpec {
     } else if version > NEVER_READY {
         spec.env.insert(UNFETCHABLE.into(), "1".into());
     }
+    spec
+}
+
+/// A task beside a service that writes to its named volumes, like that of `exec --new`.
+pub(super) fn one_off(service: &JobSpec, step: &Step) -> JobSpec {
+    let mut spec = JobSpec {
+        name: format!("{}-run", service.name),
+        class: "one-off".into(),
+        project: service.project.clone(),
+        command: command(step.number("ms")),
+        count: 1,
+        attempts: 1,
+        constraints: service.constraints.clone(),
+        secrets: service.secrets.clone(),
+        volumes: service.volumes.clone(),
+        volume_copies: service.volume_copies.clone(),
+        ..JobSpec::default()
+    };
+    spec.need.cpu = 10;
+    spec.set_writes_in_minority(service.writes_in_minority());
+    if service.container.is_some() {
+        let labels = &mut container(&mut spec).runtime.labels;
+        ContainerOptions::edit(labels, |options| options.one_off.clone_from(&service.name));
+    }
+    spec.constraints
+        .retain(|constraint| subnet::required(constraint).is_none());
+    spec.imply_constraints();
     spec
 }
 
@@ -220,6 +248,11 @@ fn set(spec: &mut JobSpec, step: &Step, key: &str, value: &str) {
             .push(subnet::constraint(super::addresses::of_job(
                 step.job.unwrap_or(0),
             ))),
+        "address-port" => {
+            let address = super::addresses::with_ports_of_job(step.job.unwrap_or(0));
+            spec.constraints.push(subnet::constraint(address));
+            container(spec).ports.extend("8080:80".parse::<Port>());
+        }
         "priority" => spec.sharing.priority = Priority::ALL.get(number as usize).copied(),
         "gpu" => spec.sharing.resources = [("gpu".into(), number)].into(),
         "after" => spec.after.push(After {

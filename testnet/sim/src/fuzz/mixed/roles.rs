@@ -1,10 +1,10 @@
-//! Demotes, promotes and expels nodes. One admin makes all changes, so they never conflict.
+//! Changes roles and settings in the membership log. One admin makes all changes, so they never conflict.
 
 use starling_engine::declared::name_of;
 use starling_engine::trust::TrustCommand;
 use starling_engine::{Command, Job};
 use starling_wire::NodeId;
-use starling_wire::trust::{Action, NodeRole};
+use starling_wire::trust::{Action, NodeRole, SharedIngress};
 
 use super::client::Submitted;
 use super::cluster::grant;
@@ -14,12 +14,13 @@ use super::plan::Step;
 use super::run::{Run, Verdict};
 
 /// The steps after which a node may lack its role or its log.
-const LOSSES: [&str; 6] = [
+const LOSSES: [&str; 7] = [
     "workers",
     "demote",
     "expel",
     "destroy",
     "reinstall",
+    "replace",
     "restore",
 ];
 
@@ -50,6 +51,16 @@ impl Run<'_> {
         self.append(Action::Expel { node, name })?;
         self.expelled.insert(node);
         Some(())
+    }
+
+    pub(super) fn set_ingress(&mut self, step: &Step) {
+        let settings = SharedIngress {
+            public_port: step.number("port").try_into().ok(),
+            ..SharedIngress::default()
+        };
+        if self.append(Action::Ingress(Some(settings))).is_some() {
+            self.activate(step);
+        }
     }
 
     /// Promotes the demoted nodes that should return.
