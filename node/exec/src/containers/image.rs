@@ -356,11 +356,25 @@ async fn request_pull(
                 if let Some(problem) = step.error_detail.and_then(|error| error.message) {
                     return failed(problem);
                 }
-                if layers == Layers::Cancel && step.status.as_deref() == Some("Pulling fs layer") {
+                if layers == Layers::Cancel
+                    && step.status.as_deref() == Some("Pulling fs layer")
+                    && !is_known_configuration(client, step.id).await?
+                {
                     return Ok(());
                 }
             }
         }
+    }
+}
+
+/// Podman reports the configuration of an image as a layer, also if it has that image. Its digest is the image's ID.
+async fn is_known_configuration(
+    client: &RuntimeClient,
+    digest: Option<String>,
+) -> Result<bool, StartError> {
+    match digest.filter(|_| client.is_podman()) {
+        Some(digest) => Ok(find(client, &digest).await?.is_some()),
+        None => Ok(false),
     }
 }
 

@@ -9,7 +9,7 @@ use super::large_image::LargeImage;
 use super::private_runtime::PrivateRuntime;
 use super::runtime::{ARCH, Kind, Runtime, SocketProxy, docker, or_skipped};
 use crate::disk::SmallDisk;
-use crate::world::{CommandResult, SOON, World, finish, until_true};
+use crate::world::{CommandResult, SOON, World, finish, until, until_true};
 
 /// The chunks in a node's store, with their inodes. A chunk that was written again has a new inode.
 fn chunks(dir: &Path) -> Vec<(PathBuf, u64)> {
@@ -168,7 +168,12 @@ async fn an_image_is_pulled_once_survives_the_loss_of_its_source_and_is_evicted_
         Kind::Podman => "event=loadfromarchive",
     };
     let loads = ["events", "--since", "1h", "--until", "0s", "--filter", load];
-    let loads = second.docker(&loads).unwrap();
+    // Podman can end the list before it has read its log.
+    let loads = until("the load is listed", SOON, async || {
+        let listed = Some(second.docker(&loads)?).filter(|list| !list.is_empty());
+        listed.ok_or_else(|| "no events".to_owned())
+    })
+    .await;
     assert_eq!(loads.lines().count(), 1, "{loads}");
     // The next image does not fit into the cache beside the first.
     assert!(has(&image));
