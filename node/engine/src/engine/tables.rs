@@ -94,7 +94,8 @@ impl Engine {
                 .is_some_and(|member| member.fixed.is_some())
         };
         state.new_peers.retain(|peer| gossip.is_linked(peer));
-        let mut peers: Vec<NodeId> = state.new_peers.extract_if(.., has_record).collect();
+        let new_peers: Vec<NodeId> = state.new_peers.extract_if(.., has_record).collect();
+        let mut peers = new_peers.clone();
         if *state.next.get_or_insert(now + COMPARE_INTERVAL) <= now {
             (state.next, state.rounds) = (
                 Some(now + COMPARE_INTERVAL),
@@ -129,7 +130,11 @@ impl Engine {
                     || [peer, self.gossip.me()]
                         .iter()
                         .all(|it| is_holder(it, &self.gossip));
-                if is_shared && (asks_for_all || self.has_rows(kind)) {
+                // Only an empty table answers these checksums with its own. A node that has just joined, and gets a
+                // single row before them, would lack the other volumes until its next comparison.
+                let asks = asks_for_all
+                    || (matches!(kind, Kind::Homes | Kind::Copies) && new_peers.contains(&peer));
+                if is_shared && (asks || self.has_rows(kind)) {
                     let message = self.checksum(kind, false);
                     self.split(now, fx).2.send(peer, message);
                 }

@@ -6,11 +6,11 @@ mod removals;
 use std::time::Duration;
 
 use starling_engine::trust::{Conflict, Mode, Roster, Suspension, TrustCommand, TrustError};
-use starling_engine::{CommandError, Input};
+use starling_engine::{Command, CommandError, Input};
 use starling_sim::sim::{Options, World};
 use starling_wire::jobs::JobMessage;
 use starling_wire::trust::{Action, GrantedLabels, Invite, InviteProof, NodeRole};
-use starling_wire::{Message, NodeId, Time};
+use starling_wire::{Message, NodeId, Time, encode_frame};
 
 use crate::common::{plain_service, running};
 use crate::signed_jobs::grant;
@@ -99,6 +99,30 @@ fn are_cluster(world: &World, nodes: &[NodeId]) -> bool {
 fn settle(world: &mut World, nodes: &[NodeId]) {
     let is_formed = world.run_until(90 * SECOND, |world| are_cluster(world, nodes));
     assert!(is_formed, "{}", world.views());
+}
+
+#[test]
+fn a_new_node_gets_all_volumes_although_one_row_precedes_the_checksum() {
+    for seed in 0..10 {
+        let (mut world, nodes) = locked(seed, 2, 1);
+        let (old, new) = (nodes[0], nodes[1]);
+        for volume in ["first", "second"] {
+            world.command(old, Command::AdoptVolume(volume.to_owned()));
+        }
+        invite(&mut world, old, NodeRole::Admin, None);
+        join(&mut world, old, new);
+        let has_record = |world: &World| {
+            let member = world.engine(new).unwrap().gossip().member(&old);
+            member.is_some_and(|member| member.fixed.is_some())
+        };
+        assert!(world.run_until(5 * SECOND, has_record));
+        let first = world.engine(old).unwrap().volumes().next().unwrap().clone();
+        let bytes = encode_frame(&Message::Jobs(JobMessage::Volumes(vec![first])));
+        world.input(new, Input::Frame { from: old, bytes });
+        world.run_for(SECOND);
+        let known = world.engine(new).unwrap().volumes();
+        assert_eq!(known.count(), 2, "seed {seed}");
+    }
 }
 
 #[test]
@@ -335,7 +359,7 @@ fn an_idle_log_costs_a_few_bytes_a_second() {
     let counted = std::rc::Rc::clone(&bytes);
     world.loses = Some(Box::new(move |_, _, message| {
         if matches!(message, Message::Jobs(JobMessage::Trust(_))) {
-            counted.set(counted.get() + starling_wire::encode_frame(message).len());
+            counted.set(counted.get() + encode_frame(message).len());
         }
         false
     }));
