@@ -115,17 +115,17 @@ impl Fleet for Cluster {
 
     async fn label(&self, node: String, change: LabelChange) -> Result<NodeLabels, ApiError> {
         let node = self.member(&node).await?;
+        let mut expected = labels::Overrides::from_iter(change.labels.clone());
+        let asked = node.map_or(Owner::Local, Owner::Remote);
+        let labels = self.ask(&asked, call::Label(change)).await?;
+        let present = labels.clone().into_iter();
+        expected.extend(present.map(|(key, value)| (key, Some(value))));
+        self.local.await_labels(node, expected).await?;
+        let reference =
+            move |engine: &Engine| node_ref(engine, &node.unwrap_or_else(|| engine.gossip().me()));
         Ok(NodeLabels {
-            node: self
-                .local
-                .read(move |engine| node_ref(engine, &node.unwrap_or_else(|| engine.gossip().me())))
-                .await?,
-            labels: self
-                .ask(
-                    &node.map_or(Owner::Local, Owner::Remote),
-                    call::Label(change),
-                )
-                .await?,
+            node: self.local.read(reference).await?,
+            labels,
         })
     }
 

@@ -20,6 +20,9 @@ async fn labels_are_stored_and_divide_an_update_into_waves() {
         label(&world, &["ring=early", "site-"]).await.ok(),
         "node-1: ring=early\n"
     );
+    // A job with this constraint would otherwise be refused.
+    let seen = world.node_when(0, "node-1", SOON, |_| true).await.labels;
+    assert!(seen.contains_key("ring"), "{seen:?}");
     for reserved in ["chaos=yes", "arch-", "secrets-", "upgrade-state=x"] {
         assert_ne!(label(&world, &[reserved]).await.code, 0, "{reserved}");
     }

@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use starling_api::fleet::LabelChange;
 use starling_api::{ApiError, CHAOS_LABEL, NodeView, clipped, codes};
+use starling_engine::Engine;
 use starling_engine::addresses::STANDBY_LABEL;
 use starling_gossip::{FAILURE_TIMEOUT_LABEL, LINK_LABEL};
 use starling_placement::items::LABEL_PREFIX;
 use starling_replace::{Durability, replace};
 use starling_sorted::SortedMap;
 use starling_spec::labels;
-use starling_wire::codec;
 use starling_wire::record::MAX_STATIC;
+use starling_wire::{NodeId, codec};
 
 use crate::NodeService;
 
@@ -23,7 +24,7 @@ use crate::NodeService;
 const FILE: &str = "labels.json";
 /// The bytes of a node's record that remain for its conditions and addresses.
 const RESERVE: usize = 2_048;
-/// Maximum wait for the driver, which publishes labels with its next sensor reading.
+/// Maximum wait for the driver, which publishes labels with its next sensor reading, and for gossip.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The conditions that the daemon reports at times, and the labels by which the machine's own configuration permits something.
@@ -40,7 +41,7 @@ const RESERVED: [&str; 9] = [
 ];
 
 /// A value for each key, or `None` for a label that was removed.
-type Overrides = SortedMap<String, Option<String>>;
+pub(super) type Overrides = SortedMap<String, Option<String>>;
 
 #[derive(Clone, Debug)]
 pub struct Labels {
@@ -55,7 +56,7 @@ pub(super) fn is_from_users(key: &str) -> bool {
     !RESERVED.contains(&key)
         && !own.contains(&key)
         && !key.starts_with(LABEL_PREFIX)
-        && labels::built_in().all(|it| it != key)
+        && labels::built_in().all(|built_in| built_in != key)
 }
 
 fn merged(
@@ -165,19 +166,29 @@ impl NodeService {
             .collect();
         *overrides = next;
         self.handle.notes().labels.extend(changed.clone());
+        self.await_labels(None, changed).await?;
+        Ok(labels)
+    }
+
+    /// Waits until this node's view has these labels of a member, or of itself. A job that is submitted before could be
+    /// refused, because no node meets its constraints.
+    pub(super) async fn await_labels(
+        &self,
+        node: Option<NodeId>,
+        expected: Overrides,
+    ) -> Result<(), ApiError> {
+        let seen = move |engine: &Engine| {
+            let node = node.unwrap_or_else(|| engine.gossip().me());
+            engine.member_labels(&node).cloned().unwrap_or_default()
+        };
         let deadline = tokio::time::Instant::now() + PUBLISH_TIMEOUT;
         while tokio::time::Instant::now() < deadline {
-            let published = self
-                .read(|engine| engine.gossip().my_fixed().labels.clone())
-                .await?;
-            if changed
-                .iter()
-                .all(|(key, value)| published.get(key) == value.as_ref())
-            {
+            let (labels, mut expected) = (self.read(seen).await?, expected.iter());
+            if expected.all(|(key, value)| labels.get(key) == value.as_ref()) {
                 break;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Ok(labels)
+        Ok(())
     }
 }
