@@ -2,7 +2,7 @@
 //! does the same for the Compose tutorial.
 //!
 //! A `<!-- test: ... -->` comment above a block stands for something that the reader does by hand before it. The blocks
-//! marked `skip` install the package, which the `packages` tests cover.
+//! marked `skip` set the cluster up, which the `packages` tests cover.
 
 use std::fs;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::world::{EXE, SOON, World, finish, start, until};
 pub(crate) const NODES: usize = 3;
 /// Stands for the page's floating address in the test network.
 const ADDRESS: &str = "192.0.2.50";
-/// The configuration that both tutorials give each node.
+/// Stands for `ingress set` in both tutorials.
 pub(crate) const FLAGS: [&str; 5] = ["--ingress", "--acme", "off", "--ingress-address", ADDRESS];
 const PROGRAMS: [&str; 4] = ["restic", "redis-server", "python3", "curl"];
 

@@ -56,10 +56,11 @@ pub(super) fn form() -> Option<Lan> {
         join(&lan, machine, first);
     }
     await_members(&lan, &MACHINES);
+    lan.run(first, &tutorial()[1].commands);
     Some(lan)
 }
 
-/// Runs the tutorial's first block, which installs and configures the package.
+/// Runs the tutorial's first block, which installs the package.
 pub(super) fn install(lan: &Lan, machine: Machine) {
     lan.run(
         machine,

@@ -72,7 +72,6 @@ fn a_new_machine_gets_the_labels_jobs_and_volumes_of_a_dead_one() {
     let Some(lan) = cluster::form() else { return };
     let [attic, cellar, garage] = MACHINES;
     lan.run(attic, "starling nodes label garage disk=big");
-    await_label(&lan, garage);
     lan.run(attic, SERVICES);
     write(&lan, "notes", "backed-up");
     // Copies go only to nodes that could run the job.

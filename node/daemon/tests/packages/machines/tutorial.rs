@@ -11,7 +11,7 @@ fn the_compose_tutorial_works_from_the_installation_to_the_cleanup() {
     let mut reader = MACHINES[0];
     let mut home = None;
     let mut after_failover = Vec::new();
-    for step in cluster::tutorial().into_iter().skip(1) {
+    for step in cluster::tutorial().into_iter().skip(2) {
         let mut unplugged = None;
         match step.directive.as_deref() {
             None => {}
