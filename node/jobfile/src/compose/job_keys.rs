@@ -127,6 +127,23 @@ fn warning(key: &str) -> Option<String> {
     Some(format!("`{}` has no effect; {remedy}", clipped(key)))
 }
 
+/// Warns of a mistyped `x-starling` on a volume or a mount, whose options would be ignored.
+pub(super) fn check_section_name(node: &Node, problems: &mut Problems) {
+    let Value::Map(entries) = &node.value else {
+        return;
+    };
+    for (key, _) in entries {
+        let name = key.text.strip_prefix("x-").filter(|_| key.text != SECTION);
+        if name.is_some_and(|name| nearest(name, ["starling".to_owned()].into_iter()).is_some()) {
+            let text = format!(
+                "`{}` has no effect; did you mean `{SECTION}`?",
+                clipped(&key.text)
+            );
+            problems.warn(key.line, text);
+        }
+    }
+}
+
 fn with_key(job: &JobRequest, key: &Key, node: &Node) -> Result<JobRequest, Fault> {
     let name = key.text.as_str();
     let fault = |problem: String| {

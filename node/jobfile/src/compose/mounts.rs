@@ -1,22 +1,26 @@
 //! A service's `volumes`, in their short and their long form, and the top-level volumes.
 
-use std::path::{Component, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
-use starling_api::{FileEntry, FileRequest, JobRequest};
+use starling_api::{FileEntry, FileRequest, JobRequest, clipped};
 use starling_sorted::SortedMap;
 use starling_spec::CopyPolicy;
 use starling_spec::options::{ContainerOptions, REMOTE_KINDS, Relabel, Storage};
 
 use super::context::FileContext;
+use super::job_keys::check_section_name;
 use super::keys::PROPAGATION;
 use super::load::{Definition, Section};
 use super::problems::Problems;
-use super::read::{boolean, bytes, external, items, options, scalar, unknown};
+use super::read::{boolean, bytes, external, items, options, scalar};
 use super::uploads::is_configuration;
-use super::yaml::{Fault, Node, Value};
+use super::yaml::{Fault, Key, Node, Value};
+use crate::nearest::nearest;
 
 /// Maximum number of a service's mounts that are uploaded. The rest of a job's files are for `configs` and `secrets`.
 const MAX_UPLOADS: usize = starling_spec::content::MAX_FILES / 2;
+/// The keys of a top-level volume's `x-starling`.
+const VOLUME_OPTIONS: &str = "copies every lost_after partition backup lost before";
 
 /// The top-level volumes by key: the name in the container runtime or the host path, and the copy policy.
 pub(super) type Volumes<'a> = SortedMap<&'a str, (String, VolumeOptions)>;
@@ -118,6 +122,12 @@ pub(super) fn mount(
                         ..FileEntry::default()
                     }));
                     return Ok(());
+                }
+                if !mount.read_only && Path::new(&path).is_file() {
+                    let text = format!(
+                        "the writable file `{source}` pins the service to this node; if the service only reads it, add `:ro` to upload it"
+                    );
+                    problems.warn(node.line, text);
                 }
                 let relative = std::mem::replace(source, path);
                 local.get_or_insert((node.line, relative));
@@ -341,6 +351,7 @@ fn long_volume(node: &Node, problems: &mut Problems) -> Result<Mount, Fault> {
         }
         Ok(true)
     });
+    check_section_name(node, problems);
     if let Some(section) = node.get("x-starling") {
         for (key, node) in options(section, "`x-starling`")? {
             match key.text.as_str() {
@@ -359,7 +370,7 @@ fn long_volume(node: &Node, problems: &mut Problems) -> Result<Mount, Fault> {
                     return Err(Fault::new(key.line, text));
                 }
                 "backup" => mount.own_options.push(format!("backup={}", boolean(node)?)),
-                other => return Err(unknown(key, node, &format!("volumes.x-starling.{other}"))),
+                _ => return Err(unknown_option(key, "shared copies backup")),
             }
         }
     }
@@ -433,6 +444,7 @@ pub(super) fn declared<'a>(
             }
             Ok(true)
         });
+        check_section_name(node, problems);
         if is_external && bound.is_none() {
             // An external volume already exists and has no project prefix.
             let name = name.get_or_insert_with(|| key.text.clone());
@@ -456,6 +468,16 @@ pub(super) fn declared<'a>(
     volumes
 }
 
+/// The error for a key of `x-starling` that is not among the `known` words.
+fn unknown_option(key: &Key, known: &str) -> Fault {
+    let remedy = match nearest(&key.text, known.split(' ').map(str::to_owned)) {
+        Some(near) => format!("did you mean `{near}`?"),
+        None => format!("use one of {}", known.replace(' ', ", ")),
+    };
+    let path = format!("volumes.x-starling.{}", clipped(&key.text));
+    Fault::new(key.line, format!("`{path}` is not supported; {remedy}"))
+}
+
 fn volume_options(node: &Node) -> Result<VolumeOptions, Fault> {
     let mut all = VolumeOptions::default();
     let Some(section) = node.get("x-starling") else {
@@ -476,7 +498,7 @@ fn volume_options(node: &Node) -> Result<VolumeOptions, Fault> {
             "lost" if text == "empty" => all.is_disposable = true,
             "lost" => return Err(Fault::new(node.line, "`lost` must be empty")),
             "before" => before = format!("before={text}"),
-            other => return Err(unknown(key, node, &format!("volumes.x-starling.{other}"))),
+            _ => return Err(unknown_option(key, VOLUME_OPTIONS)),
         }
     }
     words.extend(Some(before).filter(|before| !before.is_empty()));

@@ -445,6 +445,21 @@ fn name_references_warn_unless_services_share_a_node() {
 }
 
 #[test]
+fn a_writable_local_file_warns_that_it_pins_its_service() {
+    let project = tempfile::tempdir().unwrap();
+    std::fs::write(project.path().join("app.yml"), "").unwrap();
+    let warnings = |mount: &str| {
+        let text = format!("services:\n  a:\n    image: x\n    volumes: ['{mount}']\n");
+        let read = read(&text, Asked::default(), project.path(), &|_| None);
+        read.unwrap().1
+    };
+    let pinned = warnings("./app.yml:/etc/app.yml");
+    assert!(pinned[0].text.contains("add `:ro`"), "{pinned:?}");
+    assert_eq!(warnings("./app.yml:/etc/app.yml:ro"), []);
+    assert_eq!(warnings("./data:/data"), []);
+}
+
+#[test]
 fn project_name_follows_precedence() {
     let text = "name: file\nservices: {a: {image: x}}\n";
     let names = Asked {

@@ -75,3 +75,23 @@ fn the_selinux_options_of_a_host_path_are_passed_on() {
         "{warnings:?}"
     );
 }
+
+#[test]
+fn mistyped_options_of_a_volume_name_the_right_spelling() {
+    let file = |options: &str| {
+        let service = "services:\n  db:\n    image: db\n    volumes: ['data:/data']\n";
+        composed(&format!("{service}volumes:\n  data:\n    {options}\n"))
+    };
+    let (_, warnings) = file("x-starlng: {copies: 2}").unwrap();
+    let texts = Vec::from_iter(warnings.into_iter().map(|warning| warning.text));
+    assert_eq!(
+        texts,
+        ["`x-starlng` has no effect; did you mean `x-starling`?"]
+    );
+    assert_eq!(file("x-casaos: {}").unwrap().1, []);
+    let fault = file("x-starling: {lost-after: 1m}").unwrap_err();
+    assert!(
+        fault.text.contains("did you mean `lost_after`?"),
+        "{fault:?}"
+    );
+}
