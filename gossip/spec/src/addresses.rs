@@ -75,8 +75,9 @@ impl JobSpec {
                 .container
                 .as_ref()
                 .is_some_and(|it| !it.runtime.host_network);
-        let is_everywhere =
-            |port: &Port| port.host != 0 && port.address.is_none_or(|it| it.is_unspecified());
+        let is_everywhere = |port: &Port| {
+            port.host != 0 && port.address.is_none_or(|address| address.is_unspecified())
+        };
         let has_port = self.has_floating_ports() || self.ports().iter().any(is_everywhere);
         let is_own = |address: Ipv4Addr| self.addresses().any(|own| own == address);
         let has_dynamic_port = self

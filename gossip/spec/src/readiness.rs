@@ -53,11 +53,13 @@ impl JobSpec {
         let ready = steps.iter().flat_map(|step| &step.ready).chain(&self.ready);
         let startup = self
             .containers()
-            .filter_map(|it| it.options().checks?.startup);
+            .filter_map(|container| container.options().checks?.startup);
         let startup = Vec::from_iter(startup);
-        let health = self.containers().flat_map(|it| &it.health);
+        let health = self.containers().flat_map(|container| &container.health);
         let health = health.chain(self.health.as_deref()).chain(&startup);
-        let mut targets = ready.map(|it| &it.path).chain(health.map(|it| &it.path));
+        let mut targets = ready
+            .map(|check| &check.path)
+            .chain(health.map(|check| &check.path));
         targets.any(|target| split_host(target).0.is_some())
     }
 }

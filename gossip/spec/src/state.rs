@@ -90,7 +90,10 @@ impl JobSpec {
         let is_repeated =
             !self.project.is_empty() || self.schedule.is_some() || self.run_of.is_some();
         let is_lasting = self.restart == Restart::Always || (is_repeated && self.count <= 1);
-        let is_own = self.container.as_ref().is_some_and(|it| !it.is_one_off());
+        let is_own = self
+            .container
+            .as_ref()
+            .is_some_and(|container| !container.is_one_off());
         is_lasting && is_own && !self.sharing.each_node
     }
 

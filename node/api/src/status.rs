@@ -137,8 +137,8 @@ fn node_problems(node: &NodeView, all: &[NodeView]) -> impl Iterator<Item = Prob
         NodeState::Dead if all.iter().any(is_successor) => {
             let id = node.id.get(..8).unwrap_or(&node.id);
             let text = format!(
-                "the earlier node {} ({id}) is unreachable; if the other one of that name has replaced it, run `starling nodes rm {id}`",
-                node.name
+                "the earlier node {name} ({id}) is unreachable; if the other one of that name has replaced it, run `starling nodes replace {id} {name}`",
+                name = node.name
             );
             vec![(HealthLevel::Error, Some(text))]
         }

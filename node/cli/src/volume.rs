@@ -132,7 +132,7 @@ enum VolumeCommand {
     Forget {
         /// The volume's name
         name: String,
-        /// Forget it even if it has copies, which are discarded
+        /// Forget it even if a task uses it, or if it has copies, which are discarded
         #[arg(long)]
         force: bool,
         /// Print JSON

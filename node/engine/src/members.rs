@@ -94,9 +94,9 @@ impl Members {
         node: &NodeId,
         gossip: &'a Gossip,
     ) -> Option<&'a BTreeMap<String, String>> {
-        let current = gossip.member(node).and_then(|it| it.fixed);
-        let stored = || Some(&self.rows.get(node)?.labels).filter(|it| !it.is_empty());
-        current.map(|it| &it.labels).or_else(stored)
+        let current = gossip.member(node).and_then(|member| member.fixed);
+        let stored = || Some(&self.rows.get(node)?.labels).filter(|labels| !labels.is_empty());
+        current.map(|fixed| &fixed.labels).or_else(stored)
     }
 
     pub(crate) const fn note_change(&mut self) {

@@ -359,6 +359,23 @@ impl Volumes {
         })
     }
 
+    /// The commands with which a volume continues if its unreachable home `host` is lost.
+    pub(crate) fn remedy(&self, volume: &str, host: &str, gossip: &Gossip) -> String {
+        let is_live = |node| gossip.state(node).is_some_and(|state| state.is_live());
+        let replace = format!("`starling nodes replace {host} NEW`");
+        let forget = format!("`starling volume forget {volume}`");
+        let commands = if self.all_copies_of(volume).any(|copy| is_live(&copy.node)) {
+            format!("run `starling volume promote {volume}` or {replace}")
+        } else if is_host_path(volume) {
+            format!("{forget} gives that data up")
+        } else {
+            format!(
+                "{replace} or `starling restore KEY --volume {volume} --force` continues from a backup that has it, and {forget} starts empty"
+            )
+        };
+        format!("if {host} is lost, {commands}")
+    }
+
     /// Whether the membership log makes a node the replacement of a volume's expelled home.
     pub(crate) fn is_left_to(&self, volume: &str, node: NodeId, gossip: &Gossip) -> bool {
         let roster = gossip.roster();

@@ -29,7 +29,7 @@ impl Table {
             return Ok(());
         }
         let list = ["list", "table", "inet", &self.name];
-        if let Some((_, listing)) = self.applied.as_ref().filter(|it| it.0 == chains) {
+        if let Some((_, listing)) = self.applied.as_ref().filter(|(last, _)| *last == chains) {
             let present = programs::run("nft", &list, "").await;
             if present.is_ok_and(|present| present == *listing) {
                 return Ok(());

@@ -57,7 +57,7 @@ pub fn regression(new: &Sample, old: &Sample) -> Option<Regression> {
     if is_higher(errors[0], errors[1]) && new_rate > old_rate + old_rate.max(MIN_ERROR_INCREASE) {
         return Some(Regression::Errors(new_rate, old_rate));
     }
-    let rejected = [new, old].map(|it| (it.rejected, it.requests));
+    let rejected = [new, old].map(|sample| (sample.rejected, sample.requests));
     let [new_rate, old_rate] = rejected.map(share);
     if is_higher(rejected[0], rejected[1]) && new_rate > old_rate + MIN_REJECTION_INCREASE {
         return Some(Regression::Rejections(new_rate, old_rate));

@@ -41,7 +41,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("node/daemon/views", "api engine gossip net placement request wire"),
     ("node/daemon/local", "api engine exec gossip lookup net outbound replace spawn store units views wire"),
     ("node/daemon/peer", "api content engine net views wire"),
-    ("node/daemon/trust", "api engine gossip local net peer spawn spec views wire"),
+    ("node/daemon/trust", "api engine gossip local net peer placement spawn spec views wire"),
     ("node/daemon/secrets", "api engine exec local peer placement spawn spec trust types units views"),
     ("node/daemon/proxy", "api exec lookup net peer placement spawn units views wire"),
     ("node/daemon/services", "api engine exec gossip local net peer placement proxy replace spawn units wire"),

@@ -109,7 +109,7 @@ fn a_dead_node_is_distinguished_from_its_replacement_of_the_same_name() {
     let jobs = starling_api::Answer::complete(Vec::new());
     let status = starling_api::ClusterStatus::new(&[earlier, samples::node()], &jobs, &[]);
     let page = crate::status::page(&status, &[], PLAIN);
-    assert!(page.contains("`starling nodes rm aaaaaaaa`"), "{page}");
+    assert!(page.contains("`starling nodes replace aaaaaaaa "), "{page}");
 }
 
 #[test]

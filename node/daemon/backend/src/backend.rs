@@ -288,6 +288,7 @@ impl Backend for Cluster {
     }
 
     async fn forget_volume(&self, volume: String) -> Result<(), ApiError> {
+        self.protect_running_tasks(&volume).await?;
         self.local.forget_volume(volume, false).await
     }
 

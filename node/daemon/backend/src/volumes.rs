@@ -140,6 +140,24 @@ impl Cluster {
         })
     }
 
+    /// Refuses to forget a volume that a task uses. Its next task would start empty.
+    pub(crate) async fn protect_running_tasks(&self, volume: &str) -> Result<(), ApiError> {
+        if !is_reachable(self.local.volume(volume).await?.node_state) {
+            return Ok(());
+        }
+        let detail = self.inspect_volume(volume).await?;
+        let Some(user) = detail.tasks.first() else {
+            return Ok(());
+        };
+        let (task, node) = (&user.task, detail.node.label());
+        Err(impossible(
+            format!(
+                "task {task} uses volume {volume} on {node}, and the next one would start empty"
+            ),
+            "stop its job first, or add --force",
+        ))
+    }
+
     /// Refuses to delete the volume of an active job without a task, such as a sleeping service or a schedule.
     async fn protect_idle_users(&self, volume: &str, force: bool) -> Result<(), ApiError> {
         let jobs = self.jobs().await?.items.into_iter();

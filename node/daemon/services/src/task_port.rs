@@ -58,8 +58,8 @@ impl Port {
         let container = spec.container.as_deref();
         let is_isolated = container.is_some_and(|container| !container.runtime.host_network);
         let is_isolated = is_isolated || spec.vm.is_some();
-        let floating = mapping.filter(|it| !spec.addresses_of_port(it).is_empty());
-        let at = match mapping.map(|it| spec.on_node(*it)) {
+        let floating = mapping.filter(|port| !spec.addresses_of_port(port).is_empty());
+        let at = match mapping.map(|port| spec.on_node(*port)) {
             Some(mapping) => {
                 let address = mapping.address.filter(|address| !address.is_unspecified());
                 let address = address.unwrap_or(Ipv4Addr::LOCALHOST);
@@ -78,7 +78,7 @@ impl Port {
         Self {
             at,
             forwarded,
-            floating: floating.map(|it| it.host),
+            floating: floating.map(|port| port.host),
             transport,
             proxy_protocol,
         }
@@ -198,7 +198,7 @@ pub fn from_outside(spec: &JobSpec, port: u16) -> Option<SocketAddr> {
     let mut mapping = spec.ports().iter();
     let mapping =
         mapping.find(|mapping| mapping.inside == port && mapping.transport == Transport::Tcp);
-    let mapping = mapping.map(|it| spec.on_node(*it));
+    let mapping = mapping.map(|port| spec.on_node(*port));
     let at = match (mapping, Port::of(spec, port, Transport::Tcp).at) {
         (Some(mapping), _) => (
             mapping.address.unwrap_or(Ipv4Addr::UNSPECIFIED),

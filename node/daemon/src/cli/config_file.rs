@@ -332,7 +332,7 @@ mod tests {
         let file = "ingress_address = ['10.0.0.9', 'fd00::9']";
         assert_eq!(
             up(file, &["--ingress"]).unwrap().ingress_address,
-            ["10.0.0.9", "fd00::9"].map(|it| it.parse::<std::net::IpAddr>().unwrap())
+            ["10.0.0.9", "fd00::9"].map(|text| text.parse::<std::net::IpAddr>().unwrap())
         );
         assert!(up(file, &[]).unwrap_err().contains("no ingress"));
         for flag in ["--ingress-http=10.0.0.1:80", "--ingress-https=0.0.0.0:443"] {

@@ -55,8 +55,13 @@ impl SharedIngressState {
             .push((INGRESS_SETTINGS.to_owned(), entry.short()));
         if args.ingress_address.is_empty() && !settings.address.is_empty() {
             args.ingress_address.clone_from(&settings.address);
-            let unusable = args.check_ingress_address().err().map(|it| it.to_string());
-            let forbidden = addresses::check_permission().err().map(|it| it.to_string());
+            let unusable = args
+                .check_ingress_address()
+                .err()
+                .map(|error| error.to_string());
+            let forbidden = addresses::check_permission()
+                .err()
+                .map(|error| error.to_string());
             state.error = unusable.or(forbidden);
             if state.error.is_some() {
                 args.ingress_address.clear();
@@ -74,7 +79,7 @@ impl SharedIngressState {
             let stored = roster.borrow_and_update().ingress().cloned();
             let has_constraints = stored
                 .as_ref()
-                .is_some_and(|it| !it.1.constraints.is_empty());
+                .is_some_and(|(_, settings)| !settings.constraints.is_empty());
             let wanted = move |engine: &Engine| {
                 let me = engine.gossip().me();
                 let wanted = stored.filter(|(_, settings)| engine.is_ingress_by(settings, &me));

@@ -25,7 +25,7 @@ pub(crate) async fn round_trip(world: &World, directory: &str) {
     let local = |path: &str| format!("{}/{path}", world.root().display());
     let remote = |path: &str| format!("web:{directory}/{path}");
     let cp = async |from: &str, to: &str| world.cli(0, &["cp", from, to]).await;
-    let data = Vec::from_iter((0..700_000_u32).map(|it| (it % 251) as u8));
+    let data = Vec::from_iter((0..700_000_u32).map(|index| (index % 251) as u8));
     fs::create_dir_all(local("site/sub")).unwrap();
     fs::write(local("site/sub/data"), &data).unwrap();
     fs::write(local("site/note"), "first").unwrap();

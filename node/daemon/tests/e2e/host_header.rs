@@ -43,7 +43,7 @@ async fn a_check_sends_the_published_host_or_its_own() {
                 Some(text) => job.tasks[0]
                     .waits_for
                     .as_ref()
-                    .is_some_and(|it| it.contains(text)),
+                    .is_some_and(|reason| reason.contains(text)),
             })
             .await;
         world.cli(0, &["stop", &id]).await.ok();

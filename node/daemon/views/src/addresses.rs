@@ -18,7 +18,9 @@ fn obstacle(node: &str, state: &State) -> Option<String> {
         }
         State::Configured => format!("it is an address of {node} itself; choose a free address"),
         State::NoSubnet => {
-            format!("it is in no subnet of {node}; choose an address in that node's network")
+            format!(
+                "it is in no subnet of {node}; check that node's link, or choose an address in its network"
+            )
         }
         State::NoCarrier => format!("the interface of {node} in its subnet is down"),
         State::Failed(cause) => format!("{node} cannot hold it: {cause}"),

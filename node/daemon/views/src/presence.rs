@@ -89,18 +89,16 @@ pub(crate) fn waits_for(engine: &Engine, job: &Job, index: u32, task: &Task) -> 
             let lost_after = policy
                 .and_then(|policy| policy.lost_after_ms)
                 .map(Duration::from_millis);
-            let restore =
-                format!("if {name} is lost, run `starling restore KEY --volume {volume} --force`");
+            let remedy = engine.volume_remedy(volume, name);
             let note = match lost_after {
                 _ if !has_copy && policy.is_some() => {
-                    format!("; no reachable node has an intact copy; {restore}")
+                    format!("; no reachable node has an intact copy; {remedy}")
                 }
-                _ if !has_copy => format!("; {restore}"),
                 Some(limit) if downtime / 2 > limit => format!(
                     "; the failover is overdue, so if {name} is switched off, run `starling volume promote {volume}`"
                 ),
                 Some(limit) => format!("; it continues from a copy after {}", span(limit)),
-                None => format!("; if {name} is lost, run `starling volume promote {volume}`"),
+                None => format!("; {remedy}"),
             };
             let downtime = span(downtime);
             return Some(format!(

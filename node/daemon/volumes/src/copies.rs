@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::VolumeTransfers;
+use crate::capture::CaptureError;
 use crate::data::Progress;
 
 /// Interval between progress reports to the volume's home.
@@ -162,7 +163,13 @@ impl VolumeTransfers {
         let capture = async {
             self.check_source_space(&volumes, kind).await?;
             let captured = self.capture(&volumes, &before, kind).await;
-            captured.map_err(|error| error.to_string())
+            captured.map_err(|error| match &error {
+                // The message names only the node that was to get the copy.
+                CaptureError::Content(cause) if cause.is_disk_full() => {
+                    format!("the disk of the volume's own node is full: {error}")
+                }
+                _ => error.to_string(),
+            })
         };
         let captured = tokio::select! {
             captured = capture => captured,

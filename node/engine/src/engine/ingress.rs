@@ -13,7 +13,10 @@ impl Engine {
             return false;
         };
         self.roster().granted(node, INGRESS_GRANT)
-            && settings.constraints.iter().all(|it| it.met_by(labels))
+            && settings
+                .constraints
+                .iter()
+                .all(|constraint| constraint.met_by(labels))
     }
 
     /// Whether this node is shutting down.

@@ -81,6 +81,11 @@ impl Engine {
         self.volumes.home(volume)
     }
 
+    /// The commands with which a volume continues if its unreachable home `host` is lost.
+    pub fn volume_remedy(&self, volume: &str, host: &str) -> String {
+        self.volumes.remedy(volume, host, &self.gossip)
+    }
+
     /// Whether a node has replaced the home of a volume, so that it may read the volume's copies.
     pub fn is_volume_left_to(&self, volume: &str, node: NodeId) -> bool {
         self.volumes.is_left_to(volume, node, &self.gossip)

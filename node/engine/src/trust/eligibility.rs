@@ -168,7 +168,9 @@ pub fn check_isolatable(spec: &JobSpec) -> Result<(), SpecError> {
             "remove `user` from the job",
         ));
     }
-    let is_pinned = |it: &Constraint| it.key == NAME_LABEL && it.operator == Operator::Is;
+    let is_pinned = |constraint: &Constraint| {
+        constraint.key == NAME_LABEL && constraint.operator == Operator::Is
+    };
     if spec.sharing.gang && spec.count > 1 && !spec.constraints.iter().any(is_pinned) {
         let problem = "in an isolated project, the members of a gang cannot connect to other nodes";
         let remedy = "select one node with the constraint `name=NODE`, or use another project";

@@ -58,11 +58,14 @@ impl Containers {
         let host = inspected.host_config.unwrap_or_default();
         let mut in_memory = Vec::from_iter(KERNEL_MOUNTS.map(str::to_owned));
         in_memory.extend(host.tmpfs.unwrap_or_default().into_keys());
-        in_memory.retain(|_| client.facts.engine != "podman");
+        in_memory.retain(|_| !client.is_podman());
         let files = Files {
             docker: client.docker.clone(),
             container: name,
-            user: inspected.config.and_then(|it| it.user).unwrap_or_default(),
+            user: inspected
+                .config
+                .and_then(|config| config.user)
+                .unwrap_or_default(),
             in_memory,
         };
         match copy {

@@ -134,6 +134,10 @@ pub(super) fn explain(error: &Error, runtime: &Runtime) -> StartError {
             "external network {name} is not on this node; apply the project that defines it and then this one again, \
              or run `docker network create {name}` on the node"
         )),
+        None if text.contains("address already in use") => StartError::Refused(format!(
+            "{text}; another program on the node has that port, as systemd-resolved has port 53; \
+             stop it, or give the service a floating `address`, which has its own ports"
+        )),
         None => StartError::of("", error),
     }
 }

@@ -60,6 +60,35 @@ fn waits(world: &World, job: JobId) -> String {
 }
 
 #[test]
+fn a_wait_for_one_node_names_its_state_and_the_remedy() {
+    let (mut world, nodes) = with_containers(1, 3);
+    let (_, hosts) = start(&mut world, nodes[0], service(1, &["db:/db"]));
+    let home = *hosts.first().unwrap();
+    let other = *nodes.iter().find(|node| **node != home).unwrap();
+    let name = world.machines[&home].fixed.name.clone();
+    let mut pinned = service(1, &[]);
+    pinned.constraints.extend(format!("name={name}").parse());
+    let drain = Command::Drain {
+        on: true,
+        deadline: None,
+    };
+    world.command(home, drain);
+    world.run_for(5 * SECOND);
+    let specs = [pinned, service(1, &["db:/db:ro"])];
+    let jobs = specs.map(|spec| world.submit(other, spec).unwrap());
+    let assert_remedy = |world: &mut World, command: &str| {
+        world.run_for(60 * SECOND);
+        for job in jobs {
+            let text = waits(world, job);
+            assert!(text.contains(&format!("{command} {name}")), "{text}");
+        }
+    };
+    assert_remedy(&mut world, "starling undrain");
+    world.lose(home);
+    assert_remedy(&mut world, "starling nodes replace");
+}
+
+#[test]
 fn a_service_waits_for_the_node_that_has_its_data() {
     for seed in 0..12 {
         let (mut world, nodes) = with_containers(seed, 4);
@@ -117,7 +146,8 @@ fn an_unreachable_home_is_remembered_across_restarts() {
         assert!(running(&world, reader).is_empty(), "seed {seed}");
         let text = waits(&world, reader);
         assert!(
-            text.contains("which has its volume db and is unreachable"),
+            text.contains("which has its volume db and is unreachable")
+                && text.contains("nodes replace"),
             "{text}"
         );
         world.boot(home);

@@ -86,8 +86,8 @@ fn check(engine: &Engine, settings: &SharedIngress) -> Result<(), ApiError> {
         return impossible(problem, "run `starling trust enable` first");
     }
     let members = engine.gossip().members();
-    let selected = members.filter(|it| engine.is_ingress_by(settings, &it.node));
-    let labels = Vec::from_iter(selected.filter_map(|it| Some(&it.fixed?.labels)));
+    let selected = members.filter(|member| engine.is_ingress_by(settings, &member.node));
+    let labels = Vec::from_iter(selected.filter_map(|member| Some(&member.fixed?.labels)));
     if labels.is_empty() {
         let problem = "no node meets the constraints and may run the ingress".to_owned();
         return impossible(
@@ -96,7 +96,10 @@ fn check(engine: &Engine, settings: &SharedIngress) -> Result<(), ApiError> {
         );
     }
     for address in &settings.address {
-        if !labels.iter().any(|it| subnet::can_hold(it, *address)) {
+        if !labels
+            .iter()
+            .any(|labels| subnet::can_hold(labels, *address))
+        {
             let problem = format!("no selected node can hold the address {address}");
             return impossible(
                 problem,
@@ -117,9 +120,10 @@ pub(super) fn view(engine: &Engine) -> IngressView {
     let gossip = engine.gossip();
     let is_recent = |at| gossip.now().since(at) < RELOAD_TIME;
     let members = engine.roster().members().keys();
-    let unseen = members.filter(|it| gossip.member(it).is_none() && !gossip.is_removed(it));
+    let unseen = members.filter(|node| gossip.member(node).is_none() && !gossip.is_removed(node));
     let unseen = unseen.filter(|_| is_recent(engine.started()));
-    view.pending.extend(unseen.map(|it| node_ref(engine, it)));
+    view.pending
+        .extend(unseen.map(|node| node_ref(engine, node)));
     for member in gossip.members() {
         if !member.state.is_live() && !is_recent(member.since) {
             continue;
@@ -149,14 +153,16 @@ impl Cluster {
         let settings = settings.map(stored_form).transpose()?;
         if let Some(settings) = settings.clone() {
             let used = self.addresses().await?.items;
-            let mut of_services = used.iter().filter(|it| it.service.is_some());
+            let mut of_services = used.iter().filter(|used| used.service.is_some());
             if let Some(taken) =
-                of_services.find(|it| texts(&settings.address).contains(&it.address))
+                of_services.find(|used| texts(&settings.address).contains(&used.address))
             {
                 let problem = format!("{} uses the address {}", taken.user(), taken.address);
                 return Err(ApiError::invalid("address", problem, "choose another one"));
             }
-            self.local.read(move |it| check(it, &settings)).await??;
+            self.local
+                .read(move |engine| check(engine, &settings))
+                .await??;
         }
         let present = self.local.handle.roster().borrow().ingress().cloned();
         if present.map(|(_, present)| present) != settings {

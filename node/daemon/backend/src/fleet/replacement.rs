@@ -124,7 +124,7 @@ fn plan(engine: &Engine, old: &str, new: &str) -> Result<Plan, ApiError> {
     let [mut granted, mut inherited] = [new_id, old_id].map(|node| {
         roster
             .member(&node)
-            .map(|it| it.labels.clone())
+            .map(|member| member.labels.clone())
             .unwrap_or_default()
     });
     // The old name passes on through the list of replaced names.
@@ -163,7 +163,10 @@ impl Cluster {
         new: &str,
     ) -> Result<ItemStream<BackupProgress>, ApiError> {
         let (old, new) = (old.to_owned(), new.to_owned());
-        let plan = self.local.read(move |it| plan(it, &old, &new)).await??;
+        let plan = self
+            .local
+            .read(move |engine| plan(engine, &old, &new))
+            .await??;
         let cluster = self.clone();
         Ok(report(move |progress| {
             let replacement = Replacement {
@@ -249,7 +252,7 @@ impl Replacement {
         let changed = self.cluster.change_with_secrets(expel, None).await?;
         self.result.notes.extend(changed.warnings);
         self.result.notes.push(format!(
-            "the old node {} is expelled, and its join tokens are revoked",
+            "the old node {} is expelled; that revokes the token with which it joined, and those that it issued",
             self.plan.old.label()
         ));
         Ok(())

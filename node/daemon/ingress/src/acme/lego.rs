@@ -146,7 +146,9 @@ fn retry_after(output: &str, now: Timestamp) -> u64 {
         (zone.starts_with(" UTC") || zone.starts_with('Z')).then_some(time)
     });
     let seconds = times.max().map(|time| time.as_second() - now.as_second());
-    seconds.and_then(|it| it.try_into().ok()).unwrap_or(0)
+    seconds
+        .and_then(|seconds| seconds.try_into().ok())
+        .unwrap_or(0)
 }
 
 /// Writes lego's files, and then gives it the directory.

@@ -163,7 +163,11 @@ impl Source {
             lines.extend(STREAMS.into_iter().filter_map(|it| self.flush(it)));
         } else {
             if !has_piece {
-                lines.extend(STREAMS.into_iter().filter_map(|it| self.flush_overdue(it)));
+                lines.extend(
+                    STREAMS
+                        .into_iter()
+                        .filter_map(|stream| self.flush_overdue(stream)),
+                );
             }
             self.reader = Some(reader);
         }
@@ -253,7 +257,7 @@ impl<'a> Sources<'a> {
         let waiting = self
             .all
             .values_mut()
-            .filter(|it| it.has_ended && !it.is_read);
+            .filter(|source| source.has_ended && !source.is_read);
         for source in waiting.skip(MAX_WAITING) {
             (source.is_read, source.reader) = (true, None);
             queue.lock().skip_task(Instant::now());

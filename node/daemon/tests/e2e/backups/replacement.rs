@@ -32,7 +32,8 @@ async fn runs_on(world: &World, job: &str, node: &str) {
     world
         .job_when(0, job, |job| {
             let task = &job.tasks[0];
-            task.state == TaskState::Running && task.node.as_ref().is_some_and(|it| it.name == node)
+            task.state == TaskState::Running
+                && task.node.as_ref().is_some_and(|host| host.name == node)
         })
         .await;
 }
@@ -98,11 +99,12 @@ async fn check_replacement(role: MemberRole) {
     world.node_when(0, "node-1", SOON, is_dead).await;
 
     let errors = world.cli(0, &command).await.fails(1);
-    let problems = Vec::from_iter(errors.lines().filter(|it| it.starts_with("error")));
+    let problems = Vec::from_iter(errors.lines().filter(|line| line.starts_with("error")));
     assert!(
         matches!(problems[..], [only] if only.contains("volume forget lost")),
         "{errors}"
     );
+    assert!(!errors.contains("volume forget saved"), "{errors}");
     assert_eq!(notes(&world, NEW, "saved"), b"only in the backup");
     assert_eq!(notes(&world, NEW, "copied"), b"newer in the copy");
     runs_on(&world, &saved, "node-3").await;
@@ -116,7 +118,10 @@ async fn check_replacement(role: MemberRole) {
         "{why}"
     );
     let members = world.client(0).trust().await.unwrap().members;
-    let new = members.iter().find(|it| it.node.name == "node-3").unwrap();
+    let new = members
+        .iter()
+        .find(|member| member.node.name == "node-3")
+        .unwrap();
     assert_eq!(new.role, Some(role));
 
     world.cli(0, &["volume", "forget", "lost"]).await.ok();
@@ -124,7 +129,7 @@ async fn check_replacement(role: MemberRole) {
     runs_on(&world, &lost, "node-3").await;
     let volumes = world.client(0).volumes().await.unwrap().items;
     assert!(
-        volumes.iter().all(|it| it.node.name == "node-3"),
+        volumes.iter().all(|volume| volume.node.name == "node-3"),
         "{volumes:?}"
     );
     world.cli(0, &["backup", "now"]).await.ok();

@@ -69,7 +69,7 @@ async fn a_new_container_repairs_its_service_and_leaves_nothing() {
     assert_eq!(world.client(0).jobs().await.unwrap().items.len(), 2);
     let volumes = world.client(0).volumes().await.unwrap().items;
     assert!(
-        volumes.iter().all(|it| !it.name.contains("-run-")),
+        volumes.iter().all(|volume| !volume.name.contains("-run-")),
         "{volumes:?}"
     );
 

@@ -186,8 +186,13 @@ async fn a_service_waits_for_the_node_that_has_its_volume() {
         why.contains(&format!("its volume {name} is on another node")),
         "{why}"
     );
+    let refusal = world.cli(other, &["volume", "forget", name]).await.fails(1);
+    assert!(refusal.contains("would start empty"), "{refusal}");
     // A forgotten volume is no longer listed.
-    world.cli(other, &["volume", "forget", name]).await.ok();
+    world
+        .cli(other, &["volume", "forget", name, "--force"])
+        .await
+        .ok();
     let left = world.client(other).volumes().await.unwrap().items;
     assert_eq!(left, []);
     world.cli(other, &["volume", "forget", name]).await.fails(1);

@@ -16,8 +16,8 @@ async fn runs_on(world: &World, expected: &[&str]) {
             .client(0)
             .ingress()
             .await
-            .map_err(|it| it.to_string())?;
-        let mut names = Vec::from_iter(view.nodes.iter().map(|it| it.name.as_str()));
+            .map_err(|error| error.to_string())?;
+        let mut names = Vec::from_iter(view.nodes.iter().map(|node| node.name.as_str()));
         names.sort_unstable();
         (names == expected)
             .then_some(())
@@ -58,7 +58,7 @@ async fn one_command_sets_the_ingress_of_present_and_later_nodes() {
     assert!(
         problems
             .iter()
-            .any(|it| it.text.contains("ingress settings")),
+            .any(|finding| finding.text.contains("ingress settings")),
         "{problems:?}"
     );
     drop(other_program);
@@ -81,7 +81,7 @@ async fn one_command_sets_the_ingress_of_present_and_later_nodes() {
     holder(&lan, &[1, 2], V4).await;
     lan.enter(CLIENT).unwrap();
     until("the address serves", SOON, async || {
-        get(V4, Duration::from_secs(1)).map_err(|it| it.to_string())
+        get(V4, Duration::from_secs(1)).map_err(|error| error.to_string())
     })
     .await;
 

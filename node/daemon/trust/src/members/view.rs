@@ -8,6 +8,7 @@ use starling_api::{
 };
 use starling_engine::Engine;
 use starling_engine::trust::{CredentialState, Mode, Roster, TrustError};
+use starling_placement::constraint::replaced_names;
 use starling_sorted::{Order as _, SortedMap, SortedSet};
 use starling_views::views::node_ref;
 use starling_wire::trust::{Action, GrantedLabels, KeyId, NodeRole};
@@ -295,7 +296,11 @@ impl Snapshot {
                 name.label()
             ));
         }
-        let volumes = self.known.get(node).into_iter().flat_map(|it| &it.volumes);
+        // `nodes replace` recovers the volumes itself.
+        let mut granted = self.roster.members().values().map(|member| &member.labels);
+        let is_replaced = granted.any(|labels| replaced_names(labels).any(|old| old == name.name));
+        let known = self.known.get(node).filter(|_| !is_replaced);
+        let volumes = known.into_iter().flat_map(|known| &known.volumes);
         warnings.extend(volumes.map(|volume| {
             format!("volume {volume} was stored there; run `starling volume promote {volume}` if it has a copy, or else `starling volume forget {volume}`")
         }));

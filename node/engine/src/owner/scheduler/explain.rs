@@ -15,7 +15,11 @@ const MAX_NAMED: usize = 3;
 pub(super) const MAX_RULED_OUT: usize = 16;
 
 /// Describes the node that a task waits for when no known node is eligible.
-pub(super) fn describe_node(spec: &JobSpec, excluded: &[(NodeId, Exclusion)]) -> String {
+pub(super) fn describe_node(
+    spec: &JobSpec,
+    excluded: &[(NodeId, Exclusion)],
+    ctx: &Ctx<'_>,
+) -> String {
     let refusal = excluded.iter().find_map(|(_, why)| match why {
         Exclusion::NoIsolation => Some(format!(
             "a node that can isolate project {}; the log of each other node gives its reason",
@@ -27,12 +31,24 @@ pub(super) fn describe_node(spec: &JobSpec, excluded: &[(NodeId, Exclusion)]) ->
         _ => None,
     });
     refusal.unwrap_or_else(|| match spec.pinned_node() {
-        Some(name) => format!(
-            "{}: {name}, to which it is pinned",
-            describe_able_node(spec)
-        ),
+        Some(name) => describe_pinned_node(spec, name, ctx),
         None => describe_able_node(spec).to_owned(),
     })
+}
+
+fn describe_pinned_node(spec: &JobSpec, name: &str, ctx: &Ctx<'_>) -> String {
+    let pinned = format!("{name}, to which it is pinned");
+    let members = ctx.gossip.members();
+    let named = members.filter(|member| member.fixed.is_some_and(|fixed| fixed.name == name));
+    match named.max_by_key(|member| member.state.is_live()) {
+        Some(member) if !member.state.is_live() => format!(
+            "{pinned} and which is down; if it is lost, run `starling nodes replace {name} NEW`"
+        ),
+        Some(member) if member.load.draining => {
+            format!("{pinned} and which is draining; `starling undrain {name}` lets the task start")
+        }
+        _ => format!("{}: {pinned}", describe_able_node(spec)),
+    }
 }
 
 const fn describe_able_node(spec: &JobSpec) -> &'static str {

@@ -13,6 +13,7 @@ use crate::job::Job;
 use crate::members::disk_hangs;
 use crate::owner::Owner;
 use crate::owner::jobs::Jobs;
+use crate::text::duration;
 use crate::volumes::quorum::Voters;
 use crate::volumes::{NO_MAJORITY, local_data};
 
@@ -41,9 +42,13 @@ fn is_guarded(spec: &JobSpec) -> bool {
 /// may get a claim before the table of homes.
 fn lost_by_pinned_node(spec: &JobSpec, ctx: &Ctx<'_>) -> Option<String> {
     spec.pinned_node().filter(|_| !ctx.volumes.is_empty())?;
-    let meets = |labels| spec.constraints.iter().all(|it| it.met_by(labels));
+    let meets = |labels| {
+        spec.constraints
+            .iter()
+            .all(|constraint| constraint.met_by(labels))
+    };
     let mut reason = None;
-    for member in ctx.gossip.members().filter(|it| it.state.is_live()) {
+    for member in ctx.gossip.members().filter(|member| member.state.is_live()) {
         if member.fixed.is_some_and(|fixed| meets(&fixed.labels)) {
             // One node with the data suffices.
             reason = Some(
@@ -52,7 +57,7 @@ fn lost_by_pinned_node(spec: &JobSpec, ctx: &Ctx<'_>) -> Option<String> {
             );
         }
     }
-    reason
+    reason.map(|reason| format!("its data: {reason}"))
 }
 
 impl Scheduler {
@@ -200,7 +205,7 @@ impl Placer<'_> {
         let (Some(copy), Some(node)) = (ctx.volumes.copies.origin(home), home.node) else {
             return;
         };
-        let age = crate::text::duration(ctx.gossip.date_at(ctx.now).since(copy.taken));
+        let age = duration(ctx.gossip.date_at(ctx.now).since(copy.taken));
         // After a partition, the news arrives long after the promotion.
         let text = format!(
             "its volume {} has been restored there, from a copy made {age} ago",
@@ -230,34 +235,33 @@ impl Placer<'_> {
                 let name = member.and_then(|member| member.fixed).map(|f| &*f.name);
                 let known = || ctx.volumes.get(&volume).map(|home| &*home.host);
                 let name = name.or_else(known).unwrap_or("another node");
-                match member.map(|member| (member.state, member.since)) {
-                    Some((MemberState::Alive, _)) => {
-                        format!("{otherwise}: {name}, which has its volume {volume}")
-                    }
-                    Some((MemberState::Left, _)) => {
-                        format!("{name}, which has its volume {volume} and has left the cluster")
-                    }
-                    Some((_, since)) => {
-                        let absence = ctx.now.since(since);
-                        let lost_after = spec
-                            .volume_copies
-                            .values()
-                            .filter_map(|it| it.lost_after_ms)
-                            .max();
-                        let note = match lost_after
-                            .is_some_and(|ms| absence.as_millis() > ms.into())
-                        {
-                            true => {
-                                "; a failover needs a majority of the nodes, a reachable copy, and a node that can run the job and accepts tasks"
-                            }
-                            false => "",
+                let has_volume = format!("{name}, which has its volume {volume}");
+                let remedy = ctx.volumes.remedy(&volume, name, ctx.gossip);
+                let Some(member) = member else {
+                    return format!("{has_volume} and is unreachable; {remedy}");
+                };
+                match member.state {
+                    MemberState::Alive if member.load.draining => format!(
+                        "{has_volume} and is draining; `starling undrain {name}` lets the task start"
+                    ),
+                    MemberState::Alive => format!("{otherwise}: {has_volume}"),
+                    MemberState::Left => format!("{has_volume} and has left the cluster"),
+                    MemberState::Suspect | MemberState::Dead => {
+                        let absence = ctx.now.since(member.since);
+                        let policies = spec.volume_copies.values();
+                        let lost_after = policies.filter_map(|policy| policy.lost_after_ms).max();
+                        let note = match lost_after.map(Duration::from_millis) {
+                            Some(limit) if absence > limit => format!(
+                                "a failover needs a majority of the nodes, a reachable copy, and a node that can run the job and accepts tasks; {remedy}"
+                            ),
+                            Some(limit) => format!("the failover begins after {}", duration(limit)),
+                            None => remedy,
                         };
-                        let absence = crate::text::duration(absence);
                         format!(
-                            "{name}, which has its volume {volume} and is unreachable for {absence}{note}"
+                            "{has_volume} and is unreachable for {}; {note}",
+                            duration(absence)
                         )
                     }
-                    None => format!("{name}, which has its volume {volume} and is unreachable"),
                 }
             }
         }

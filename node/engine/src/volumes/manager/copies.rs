@@ -204,7 +204,9 @@ impl Volumes {
         // A full disk fails the copies of a running task, which need temporary files, but not always the final one.
         let awaits_final_copy =
             |volume: &LocalVolume| self.local.hands_over && group.is_movable && volume.in_use;
-        let failed = self.members(group).filter(|it| !awaits_final_copy(it));
+        let failed = self
+            .members(group)
+            .filter(|volume| !awaits_final_copy(volume));
         let error = failed.filter_map(|volume| volume.error.clone()).next();
         let name = &group.volumes[0];
         let confirmations = self.quorum.confirmations.get(name);

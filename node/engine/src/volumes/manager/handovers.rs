@@ -34,7 +34,7 @@ impl Volumes {
     /// The node to which an idle group is to be handed over.
     fn heir(&self, group: &Group, is_leaving: bool, gossip: &Gossip, now: Time) -> Option<NodeId> {
         let moves = match is_leaving {
-            true => group.fails_over && self.members(group).any(|it| it.moves_at_shutdown),
+            true => group.fails_over && self.members(group).any(|volume| volume.moves_at_shutdown),
             false => self.local.hands_over,
         };
         let is_sound = |name: &String| {
@@ -94,7 +94,8 @@ impl Manager<'_> {
 
     pub(super) fn disposal(&self, name: &str) -> Disposal {
         let volume = self.volumes.local.all.get(name);
-        let copied = volume.and_then(|it| it.record.copied.filter(|_| it.record.is_redundant));
+        let copied =
+            volume.and_then(|volume| volume.record.copied.filter(|_| volume.record.is_redundant));
         let home = self.volumes.home(name);
         let Some((copied, home)) = copied.zip(home) else {
             return Disposal::SetAside(self.volumes.aside_name(name));
@@ -103,7 +104,8 @@ impl Manager<'_> {
         let is_starting = self.now.since(self.host.started()) < DISCOVERY_TIME;
         if !self.ctx.is_alive(&home) && !is_starting {
             Disposal::SetAside(self.volumes.aside_name(name))
-        } else if self.ctx.is_alive(&home) && copies.any(|it| it.node != home && it.taken >= copied)
+        } else if self.ctx.is_alive(&home)
+            && copies.any(|copy| copy.node != home && copy.taken >= copied)
         {
             Disposal::Delete
         } else if self.host.user_of(name).is_some() {

@@ -341,7 +341,7 @@ impl Restore {
             is_live(it) && (volume.kind == VolumeKind::Process || it.containers.is_some())
         });
         let is_successor = |node: &NodeView| {
-            node.name == volume.node || replaced_names(&node.labels).any(|it| it == volume.node)
+            node.name == volume.node || replaced_names(&node.labels).any(|name| name == volume.node)
         };
         let able = able.filter(|it| {
             is_successor(it)

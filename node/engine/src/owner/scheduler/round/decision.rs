@@ -135,7 +135,7 @@ impl Placer<'_> {
         let text = if round.plan.candidates.is_empty() && job.batch.avoids_any(ctx.now) {
             "a node that its framework has not declined".to_owned()
         } else if round.plan.candidates.is_empty() && !round.has_port_conflict() {
-            explain::describe_node(&job.spec, &round.excluded)
+            explain::describe_node(&job.spec, &round.excluded, ctx)
         } else if round.lacks_only_ports() {
             explain::describe_ports(&job.spec)
         } else if round.delayed_until.is_some() {
