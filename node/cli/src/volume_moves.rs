@@ -32,7 +32,7 @@ fn obstacle(volume: &VolumeStatus) -> Option<String> {
     let error = volume.unavailable.as_ref().or(volume.last_error.as_ref());
     let text = match error {
         _ if is_host_path(name) => format!(
-            "is a host path; after copying its data, run `starling volume adopt {name} NODE --force`"
+            "is a host path; after copying its data, run `starling volume adopt {name} NODE --force`, or `starling volume forget {name}` if no job needs it"
         ),
         _ if !volume.movable => format!(
             "belongs to a job that names the node or has other data there; \

@@ -367,7 +367,9 @@ impl Volumes {
         let commands = if self.all_copies_of(volume).any(|copy| is_live(&copy.node)) {
             format!("run `starling volume promote {volume}` or {replace}")
         } else if is_host_path(volume) {
-            format!("{forget} gives that data up")
+            format!(
+                "put the data on another node and run `starling volume adopt {volume} NODE`, or give it up with {forget}"
+            )
         } else {
             format!(
                 "{replace} or `starling restore KEY --volume {volume} --force` continues from a backup that has it, and {forget} starts empty"

@@ -134,9 +134,10 @@ pub(super) fn explain(error: &Error, runtime: &Runtime) -> StartError {
             "external network {name} is not on this node; apply the project that defines it and then this one again, \
              or run `docker network create {name}` on the node"
         )),
+        // A task's reason has 160 characters.
         None if text.contains("address already in use") => StartError::Refused(format!(
-            "{text}; another program on the node has that port, as systemd-resolved has port 53; \
-             stop it, or give the service a floating `address`, which has its own ports"
+            "{}; stop the program with that port, or give the service a floating `address`",
+            text.trim_start_matches("Error starting userland proxy: ")
         )),
         None => StartError::of("", error),
     }

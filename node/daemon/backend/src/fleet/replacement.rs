@@ -5,6 +5,7 @@
 //! constraints on the old name. The old node is expelled, so that it cannot return and run those jobs on outdated data.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use starling_api::fleet::LabelChange;
 use starling_api::{
@@ -23,6 +24,7 @@ use starling_trust::members::known_nodes;
 use starling_wire::NodeId;
 use starling_wire::local_data::is_host_path;
 use starling_wire::trust::NodeRole;
+use tokio::time::{Instant, sleep};
 
 use super::labels::is_from_users;
 use crate::Cluster;
@@ -30,6 +32,10 @@ use crate::backups::{Progress, SETTLE_TIME, report};
 use crate::job_logs::parse;
 use crate::lifecycle::impossible;
 use crate::volumes::is_reachable;
+
+/// Maximum wait for the new node to reload, and the interval between checks.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 type Labels = BTreeMap<String, String>;
 
@@ -190,10 +196,12 @@ impl Replacement {
     async fn run(mut self) -> Result<BackupResult, ApiError> {
         self.progress.step("copying the role and the labels", 0);
         self.grant().await?;
+        self.await_reload().await?;
         self.label(self.plan.labels.clone()).await?;
+        self.await_reload().await?;
         self.expel().await?;
         self.progress.step("waiting for the other nodes", 0);
-        tokio::time::sleep(SETTLE_TIME).await;
+        sleep(SETTLE_TIME).await;
         self.recover_volumes().await?;
         // Only now, because a pinned job would start empty in place of a volume that has no home.
         if self.plan.replaces != self.plan.new.name {
@@ -206,6 +214,20 @@ impl Replacement {
             .push(format!("the jobs that are pinned to {old}"));
         self.result.notes.append(&mut self.plan.notes);
         Ok(self.result)
+    }
+
+    /// A node reloads when the cluster's ingress settings begin to apply to it: after its join, or with its new role or
+    /// labels. Calls to it fail meanwhile.
+    async fn await_reload(&self) -> Result<(), ApiError> {
+        let deadline = Instant::now() + RELOAD_TIMEOUT;
+        while Instant::now() < deadline {
+            let pending = self.cluster.ingress().await?.pending;
+            if pending.iter().all(|node| node.id != self.plan.new.id) {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     async fn grant(&mut self) -> Result<(), ApiError> {

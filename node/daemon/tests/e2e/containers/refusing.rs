@@ -47,7 +47,7 @@ async fn a_container_that_cannot_start_reports_why_and_leaves_nothing() {
                 ports: vec![format!("127.0.0.1:{port}:80")],
                 ..in_container(&runtime, "true")
             },
-            "address already in use",
+            "address already in use; stop the program",
         ),
         (
             JobRequest {

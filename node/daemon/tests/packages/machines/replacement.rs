@@ -92,15 +92,16 @@ fn a_new_machine_gets_the_labels_jobs_and_volumes_of_a_dead_one() {
     lan.unplug(garage);
     lan.switch_on(SHED);
     cluster::install(&lan, SHED);
-    cluster::join(&lan, SHED, attic);
-    cluster::await_members(&lan, &[attic, cellar, SHED]);
     until("the old machine is marked dead", || {
         match node(&lan, garage)?.state {
             NodeState::Dead => Ok(()),
             state => Err(format!("{state:?}")),
         }
     });
+    // The new node then reloads for the cluster's ingress settings.
+    cluster::join(&lan, SHED, attic);
     lan.run(attic, "starling nodes replace garage shed");
+    cluster::await_members(&lan, &[attic, cellar, SHED]);
 
     assert_eq!(read(&lan, "notes"), "copied\n");
     assert_eq!(read(&lan, "photos"), "backed-up\n");

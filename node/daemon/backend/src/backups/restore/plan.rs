@@ -169,7 +169,7 @@ impl Restore {
             ApiError::invalid(
                 field,
                 format!("the backup has no {field} `{}`", clipped(name)),
-                "--dry-run without this flag lists its parts",
+                "`--dry-run --force` without this flag lists its parts",
             )
         };
         match (&request.project, &request.volume, &request.rename) {
