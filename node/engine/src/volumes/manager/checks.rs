@@ -484,7 +484,15 @@ fn must_wait(
         && is_service(theirs)
         && (&spec.project, &spec.name) == (&theirs.project, &theirs.name);
     // Outside a project, services that were submitted separately may have one name.
-    let are_siblings = spec.replaces.is_some() && spec.replaces == theirs.replaces;
+    // An owner that has missed a stop and a start updates the stopped job, while the started one runs here.
+    let updates_origin_of = |update: &JobSpec, started: &JobSpec| {
+        update
+            .replaces
+            .is_some_and(|stopped| started.key == start_key(stopped))
+    };
+    let are_siblings = (spec.replaces.is_some() && spec.replaces == theirs.replaces)
+        || updates_origin_of(spec, theirs)
+        || updates_origin_of(theirs, spec);
     // A restored node may run a version that is several updates behind.
     let may_be_related = spec.replaces.or(theirs.replaces).is_some() && spec.count == 1;
     is_namesake
