@@ -443,7 +443,6 @@ fn a_former_home_gives_up_the_whole_group_when_only_workers_know_of_the_failover
     let mut corrections = 0;
     for seed in 0..8 {
         let (mut world, nodes) = world(seed, 3);
-        // Of two holders, the one with the greater ID becomes the next home.
         let (workers, admin) = (&nodes[..2], nodes[2]);
         world.lock(&[admin], workers);
         let drain = |on| Command::Drain { on, deadline: None };
@@ -455,9 +454,13 @@ fn a_former_home_gives_up_the_whole_group_when_only_workers_know_of_the_failover
         ask(&mut world, admin, drain(false)).unwrap();
         world.run_for(60 * SECOND);
 
+        // The admin must become the next home, whichever holder has the newer copy.
+        let other = *workers.iter().find(|node| **node != former).unwrap();
+        ask(&mut world, other, drain(true)).unwrap();
         world.kill(former, true);
         let last_on_former = world.now();
         assert_eq!(host_of(&mut world, db), admin, "seed {seed}");
+        ask(&mut world, other, drain(false)).unwrap();
         world.run_for(20 * SECOND);
         world.kill(admin, true);
         world.boot(former);
