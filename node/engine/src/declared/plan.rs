@@ -34,7 +34,9 @@ pub(crate) fn plan(service: &Service, goal: &Goal, current: &Job, update: Option
         JobState::Active => {}
         JobState::Stopping => return Action::AwaitExit,
         JobState::Stopped if goal.runs => return Action::Create,
-        JobState::Finished if goal.runs && service.run.stamp.at > settled => return Action::Create,
+        JobState::Finished if goal.runs && runs_again(service, &current.spec, goal) => {
+            return Action::Create;
+        }
         JobState::Stopped | JobState::Finished => return Action::Keep,
     }
     let newest = update.unwrap_or(current);
@@ -68,6 +70,14 @@ pub(crate) fn plan(service: &Service, goal: &Goal, current: &Job, update: Option
         true => Action::Scale(count),
         false => Action::Keep,
     }
+}
+
+/// Whether a service whose job has finished with `spec` needs another. A job with one attempt can fail while the update
+/// to a later definition is under way. That update is then given up, although its command counts as carried out.
+pub(crate) fn runs_again(service: &Service, spec: &JobSpec, goal: &Goal) -> bool {
+    let settled = service.current.as_ref().map(|current| current.settled);
+    service.run.stamp.at > settled.unwrap_or_default()
+        || spec.transition_to(&goal.spec) > Transition::Retarget
 }
 
 /// The count that a job should have. Only a job with a range can do without one.

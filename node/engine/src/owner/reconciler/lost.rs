@@ -14,7 +14,7 @@ use super::actions::{has_lost_grantors, next_after};
 use super::{Next, Pass, Wait, is_holder, other_holders};
 use crate::config::SEEK_TIMEOUT;
 use crate::context::Ctx;
-use crate::declared::name_of;
+use crate::declared::{name_of, plan};
 use crate::effect::EventKind;
 use crate::input::Target;
 use crate::job::{Job, JobState};
@@ -110,11 +110,19 @@ impl Owner {
                 self.recover_if_lost(service, current, pass, ctx)
             }
             Some(current)
-                if current.phase == Phase::Finished && service.run.stamp.at <= current.settled =>
+                if current.phase == Phase::Finished && !self.runs_again(service, current) =>
             {
                 Next::Later
             }
             _ => self.create_in_turn(service, pass.is_command, pass, ctx),
+        }
+    }
+
+    fn runs_again(&self, service: &Service, finished: &Current) -> bool {
+        let table = self.declarations();
+        match table.definition(finished.spec).zip(table.goal(service)) {
+            Some((spec, goal)) => plan::runs_again(service, spec, &goal),
+            None => service.run.stamp.at > finished.settled,
         }
     }
 
