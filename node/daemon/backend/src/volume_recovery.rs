@@ -17,8 +17,9 @@ use super::volume_status::parse_leftover;
 use super::volumes::is_reachable;
 use crate::Cluster;
 
-/// Maximum time to wait until stale data has been set aside, and the interval at which that is checked.
-const SET_ASIDE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum time to wait until stale data has been set aside, which is shorter than the timeout of a request, and the
+/// interval at which that is checked.
+const SET_ASIDE_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 fn storage(volume: &str, problem: &str) -> ApiError {

@@ -347,7 +347,10 @@ impl<'a> Tasks<'a> {
         };
         let last = task.past.last().map_or_else(String::new, |last| {
             let node = views::node_ref(self.engine, &last.node);
-            format!(" on {}: {}", node.label(), last.why)
+            let mut attempts = task.past.iter().rev().take(task.crash_streak as usize);
+            let has_moved = attempts.any(|earlier| earlier.node != last.node);
+            let place = if has_moved { ", last on" } else { " on" };
+            format!("{place} {}: {}", node.label(), last.why)
         });
         format!("task {index} exited{times}{last}")
     }

@@ -127,20 +127,26 @@ fn warning(key: &str) -> Option<String> {
     Some(format!("`{}` has no effect; {remedy}", clipped(key)))
 }
 
-/// Warns of a mistyped `x-starling` on a volume or a mount, whose options would be ignored.
-pub(super) fn check_section_name(node: &Node, problems: &mut Problems) {
+/// Warns of an extension key on a volume or a mount that was probably meant for Starling. `options` are the words that
+/// its `x-starling` accepts.
+pub(super) fn check_extensions(node: &Node, options: &str, problems: &mut Problems) {
     let Value::Map(entries) = &node.value else {
         return;
     };
-    for (key, _) in entries {
-        let name = key.text.strip_prefix("x-").filter(|_| key.text != SECTION);
-        if name.is_some_and(|name| nearest(name, ["starling".to_owned()].into_iter()).is_some()) {
-            let text = format!(
-                "`{}` has no effect; did you mean `{SECTION}`?",
-                clipped(&key.text)
-            );
-            problems.warn(key.line, text);
-        }
+    for (key, _) in entries.iter().filter(|(key, _)| key.text != SECTION) {
+        let Some(name) = key.text.strip_prefix("x-") else {
+            continue;
+        };
+        let option = name.replace('-', "_");
+        let remedy = if options.split(' ').any(|known| known == option) {
+            format!("write `{SECTION}: {{{option}: VALUE}}`")
+        } else if nearest(name, ["starling".to_owned()].into_iter()).is_some() {
+            format!("did you mean `{SECTION}`?")
+        } else {
+            continue;
+        };
+        let text = format!("`{}` has no effect; {remedy}", clipped(&key.text));
+        problems.warn(key.line, text);
     }
 }
 

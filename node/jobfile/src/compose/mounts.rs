@@ -8,7 +8,7 @@ use starling_spec::CopyPolicy;
 use starling_spec::options::{ContainerOptions, REMOTE_KINDS, Relabel, Storage};
 
 use super::context::FileContext;
-use super::job_keys::check_section_name;
+use super::job_keys::check_extensions;
 use super::keys::PROPAGATION;
 use super::load::{Definition, Section};
 use super::problems::Problems;
@@ -21,6 +21,8 @@ use crate::nearest::nearest;
 const MAX_UPLOADS: usize = starling_spec::content::MAX_FILES / 2;
 /// The keys of a top-level volume's `x-starling`.
 const VOLUME_OPTIONS: &str = "copies every lost_after partition backup lost before";
+/// The same for a mount.
+const MOUNT_OPTIONS: &str = "shared copies backup";
 
 /// The top-level volumes by key: the name in the container runtime or the host path, and the copy policy.
 pub(super) type Volumes<'a> = SortedMap<&'a str, (String, VolumeOptions)>;
@@ -351,7 +353,7 @@ fn long_volume(node: &Node, problems: &mut Problems) -> Result<Mount, Fault> {
         }
         Ok(true)
     });
-    check_section_name(node, problems);
+    check_extensions(node, MOUNT_OPTIONS, problems);
     if let Some(section) = node.get("x-starling") {
         for (key, node) in options(section, "`x-starling`")? {
             match key.text.as_str() {
@@ -370,7 +372,7 @@ fn long_volume(node: &Node, problems: &mut Problems) -> Result<Mount, Fault> {
                     return Err(Fault::new(key.line, text));
                 }
                 "backup" => mount.own_options.push(format!("backup={}", boolean(node)?)),
-                _ => return Err(unknown_option(key, "shared copies backup")),
+                _ => return Err(unknown_option(key, MOUNT_OPTIONS)),
             }
         }
     }
@@ -444,7 +446,7 @@ pub(super) fn declared<'a>(
             }
             Ok(true)
         });
-        check_section_name(node, problems);
+        check_extensions(node, VOLUME_OPTIONS, problems);
         if is_external && bound.is_none() {
             // An external volume already exists and has no project prefix.
             let name = name.get_or_insert_with(|| key.text.clone());

@@ -88,6 +88,8 @@ fn mistyped_options_of_a_volume_name_the_right_spelling() {
         texts,
         ["`x-starlng` has no effect; did you mean `x-starling`?"]
     );
+    let misplaced = file("x-copies: 2").unwrap().1;
+    assert!(misplaced[0].text.contains("x-starling: {copies: VALUE}"));
     assert_eq!(file("x-casaos: {}").unwrap().1, []);
     let fault = file("x-starling: {lost-after: 1m}").unwrap_err();
     assert!(
