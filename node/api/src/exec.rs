@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::LogChunk;
+use crate::{LogChunk, binary};
 
 /// A request to run a command inside a task, to connect to one of its ports, or to copy files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -35,7 +35,7 @@ pub enum CopyRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         name: Option<String>,
     },
-    /// Sends files of the task as the session's output.
+    /// Sends files of the task as the session's output, always in `base64`.
     Download {
         /// The source.
         path: String,
@@ -75,6 +75,7 @@ pub struct ExecOutput {
 pub struct ExecInput {
     /// Standard input, in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(serialize_with = "binary::serialize")]
     pub base64: Option<String>,
     /// New terminal size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -82,4 +83,19 @@ pub struct ExecInput {
     /// Closes standard input.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub end: bool,
+}
+
+impl ExecInput {
+    /// Creates an input that contains `bytes`.
+    pub fn new(bytes: &[u8]) -> Self {
+        Self {
+            base64: (!bytes.is_empty()).then(|| binary::encode(bytes)),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the standard input, or `None` if `base64` is invalid.
+    pub fn bytes(&self) -> Option<Vec<u8>> {
+        binary::decode(self.base64.as_deref().unwrap_or_default())
+    }
 }

@@ -8,6 +8,7 @@ mod address;
 pub mod authority;
 mod backup;
 mod batch;
+mod binary;
 mod certificate;
 mod class;
 mod class_table;

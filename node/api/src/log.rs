@@ -3,9 +3,10 @@
 use std::fmt;
 use std::str::FromStr;
 
-use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+use crate::binary;
 
 use crate::ApiError;
 
@@ -30,6 +31,7 @@ pub struct LogChunk {
     pub text: Option<String>,
     /// The data in base64, if it is not valid UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(serialize_with = "binary::serialize")]
     pub base64: Option<String>,
     /// Byte offset in the stream. A gap after the previous chunk means that output was discarded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -39,12 +41,23 @@ pub struct LogChunk {
 impl LogChunk {
     /// Creates a chunk that contains `bytes`.
     pub fn new(stream: LogStream, bytes: &[u8]) -> Self {
-        let text = std::str::from_utf8(bytes).ok().map(str::to_owned);
-        let base64 = text.is_none().then(|| BASE64.encode(bytes));
+        match std::str::from_utf8(bytes) {
+            Ok(text) => Self {
+                stream,
+                text: Some(text.to_owned()),
+                base64: None,
+                at: None,
+            },
+            Err(_) => Self::binary(stream, bytes),
+        }
+    }
+
+    /// Creates a chunk that has `bytes` in base64, which is faster to transfer than text.
+    pub fn binary(stream: LogStream, bytes: &[u8]) -> Self {
         Self {
             stream,
-            text,
-            base64,
+            text: None,
+            base64: Some(binary::encode(bytes)),
             at: None,
         }
     }
@@ -60,7 +73,7 @@ impl LogChunk {
     pub fn bytes(&self) -> Option<Vec<u8>> {
         match (&self.text, &self.base64) {
             (Some(text), _) => Some(text.clone().into_bytes()),
-            (None, Some(base64)) => BASE64.decode(base64.as_bytes()).ok(),
+            (None, Some(base64)) => binary::decode(base64),
             (None, None) => Some(Vec::new()),
         }
     }

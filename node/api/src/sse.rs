@@ -2,6 +2,7 @@
 //! [`ApiError`] and ends the stream. Comments are keep-alives.
 
 use std::collections::VecDeque;
+use std::io::BufRead;
 use std::marker::PhantomData;
 use std::time::Duration;
 
@@ -67,12 +68,13 @@ impl<T: DeserializeOwned> Streamed<T> {
     }
 
     fn open(&self, event: &Raw) -> Result<T, ClientError> {
-        if event.name == "error" {
-            let error = serde_json::from_slice::<ApiError>(event.data.as_bytes())
-                .unwrap_or_else(|_| ApiError::internal(event.data.clone()));
+        if event.name == b"error" {
+            let error = serde_json::from_slice::<ApiError>(&event.data).unwrap_or_else(|_| {
+                ApiError::internal(String::from_utf8_lossy(&event.data).into_owned())
+            });
             return Err(ClientError::Refused(error));
         }
-        serde_json::from_slice(event.data.as_bytes())
+        serde_json::from_slice(&event.data)
             .map_err(|error| self.broken(format!("cannot decode an event: {error}")))
     }
 
@@ -86,8 +88,8 @@ impl<T: DeserializeOwned> Streamed<T> {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Raw {
-    name: String,
-    data: String,
+    name: Vec<u8>,
+    data: Vec<u8>,
 }
 
 /// Splits a byte stream into events.
@@ -101,35 +103,27 @@ struct Lines {
 impl Lines {
     /// Appends bytes. Returns false if a line or an event is too long.
     fn push(&mut self, mut bytes: &[u8]) -> bool {
-        while let Some(end) = bytes.iter().position(|byte| *byte == b'\n') {
-            self.rest.extend_from_slice(&bytes[..end]);
-            bytes = &bytes[end + 1..];
+        // Reading from a slice does not fail.
+        while bytes.read_until(b'\n', &mut self.rest).is_ok() && self.rest.ends_with(b"\n") {
             let line = std::mem::take(&mut self.rest);
-            self.line(String::from_utf8_lossy(&line).trim_end_matches('\r'));
+            self.line(line.trim_ascii_end());
         }
-        self.rest.extend_from_slice(bytes);
         self.rest.len() <= MAX_LINE && self.event.data.len() <= MAX_LINE
     }
 
-    fn line(&mut self, line: &str) {
+    fn line(&mut self, line: &[u8]) {
         if line.is_empty() {
             let event = std::mem::take(&mut self.event);
             if !event.data.is_empty() {
                 self.ready.push_back(event);
             }
-            return;
-        }
-        let (field, value) = line.split_once(':').unwrap_or((line, ""));
-        let value = value.strip_prefix(' ').unwrap_or(value);
-        match field {
-            "event" => value.clone_into(&mut self.event.name),
-            "data" => {
-                if !self.event.data.is_empty() {
-                    self.event.data.push('\n');
-                }
-                self.event.data.push_str(value);
+        } else if let Some(name) = line.strip_prefix(b"event:") {
+            self.event.name = name.trim_ascii_start().to_vec();
+        } else if let Some(data) = line.strip_prefix(b"data:") {
+            if !self.event.data.is_empty() {
+                self.event.data.push(b'\n');
             }
-            _ => {}
+            self.event.data.extend_from_slice(data.trim_ascii_start());
         }
     }
 

@@ -4,7 +4,6 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::process::ExitCode;
 
 use clap::Args;
-use data_encoding::BASE64;
 use starling_api::{
     Client, ClientError, CopyRequest, ExecInput, ExecOutput, ExecRequest, LogStream, Streamed,
     codes,
@@ -229,11 +228,7 @@ async fn upload(
     });
     let send = async {
         while let Some(chunk) = packed.recv().await {
-            let input = ExecInput {
-                base64: Some(BASE64.encode(&chunk)),
-                ..ExecInput::default()
-            };
-            client.exec_input(&session, &input).await?;
+            client.exec_input(&session, &ExecInput::new(&chunk)).await?;
         }
         reported.await.map_err(failed)?.map_err(failed)?;
         let end = ExecInput {

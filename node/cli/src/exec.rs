@@ -4,7 +4,6 @@ use std::io::{IsTerminal, Read};
 use std::process::ExitCode;
 
 use clap::Args;
-use data_encoding::BASE64;
 use ratatui::crossterm::terminal;
 use starling_api::{
     Client, ExecInput, ExecRequest, JobDetail, LogChunk, LogStream, TaskState, TerminalSize,
@@ -183,10 +182,7 @@ async fn forward_input(client: Client, session: String, is_interactive: bool, is
     loop {
         let input = tokio::select! {
             bytes = typed.recv(), if has_input => match bytes {
-                Some(bytes) => ExecInput {
-                    base64: Some(BASE64.encode(&bytes)),
-                    ..ExecInput::default()
-                },
+                Some(bytes) => ExecInput::new(&bytes),
                 None => {
                     has_input = false;
                     ExecInput { end: !is_terminal || is_interactive, ..ExecInput::default() }

@@ -3,7 +3,6 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use data_encoding::BASE64;
 use starling_api::{Client, ClientError, ExecInput, ExecRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -80,9 +79,8 @@ async fn relay(client: &Client, task: &str, port: u16, stream: TcpStream) -> Res
         loop {
             let count = from.read(&mut buffer).await.unwrap_or(0);
             let input = ExecInput {
-                base64: (count > 0).then(|| BASE64.encode(&buffer[..count])),
                 end: count == 0,
-                ..ExecInput::default()
+                ..ExecInput::new(&buffer[..count])
             };
             client.exec_input(&session, &input).await?;
             if count == 0 {

@@ -415,7 +415,7 @@ impl Volumes {
             format!("start empty with `starling volume forget {name}`")
         } else {
             format!(
-                "run `starling restore --volume {name} --force`, start empty with `starling volume forget {name}`"
+                "run `starling restore KEY --volume {name} --force`, start empty with `starling volume forget {name}`"
             )
         };
         Some(format!(

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use data_encoding::BASE64;
 use futures::stream;
 use parking_lot::Mutex;
 use starling_api::{
@@ -133,10 +132,10 @@ impl Sessions {
         let to = self.open.lock().get(&session).cloned();
         let exited = || ApiError::new(codes::ALREADY_FINISHED, "the command has exited");
         let to = to.ok_or_else(exited)?;
-        if let Some(text) = &input.base64 {
-            let bytes = BASE64.decode(text.as_bytes()).map_err(|_| {
-                ApiError::invalid("base64", "invalid encoding", "encode the input as Base64")
-            })?;
+        let bytes = input.bytes().ok_or_else(|| {
+            ApiError::invalid("base64", "invalid encoding", "encode the input as Base64")
+        })?;
+        if !bytes.is_empty() {
             to.send(Typed::Bytes(bytes)).await.map_err(|_| exited())?;
         }
         if let Some(terminal) = input.terminal {
@@ -203,6 +202,10 @@ impl NodeService {
         let what = describe(&request, own_command.as_deref(), &name)?;
         let (open, input) = self.sessions.begin()?;
         let copy = request.copy.map(file_copy);
+        let chunk = match copy {
+            Some(_) => LogChunk::binary,
+            None => LogChunk::new,
+        };
         self.emit_exec_event(task, &what, me, by);
         let (output, received) = mpsc::channel(QUEUE);
         let dialogue = Dialogue {
@@ -237,7 +240,7 @@ impl NodeService {
             session: Some(session),
             ..ExecOutput::default()
         };
-        Ok(output_stream(first, received, ended, open))
+        Ok(output_stream(first, received, chunk, ended, open))
     }
 
     fn emit_exec_event(&self, task: TaskId, what: &str, me: NodeRef, by: NodeRef) {
@@ -263,16 +266,17 @@ impl NodeService {
 fn output_stream(
     first: ExecOutput,
     received: mpsc::Receiver<CommandOutput>,
+    chunk: fn(LogStream, &[u8]) -> LogChunk,
     ended: impl Future<Output = Result<i32, ApiError>> + Send + 'static,
     open: SessionGuard,
 ) -> ItemStream<ExecOutput> {
-    let received = ReceiverStream::new(received).map(|received| {
+    let received = ReceiverStream::new(received).map(move |received| {
         let (stream, bytes) = match &received {
             CommandOutput::Out(bytes) => (LogStream::Out, bytes),
             CommandOutput::Err(bytes) => (LogStream::Err, bytes),
         };
         Ok(ExecOutput {
-            chunk: Some(LogChunk::new(stream, bytes)),
+            chunk: Some(chunk(stream, bytes)),
             ..ExecOutput::default()
         })
     });

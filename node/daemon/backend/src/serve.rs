@@ -160,6 +160,7 @@ plain_calls! {
     Unpin(job) => local.sizing(Unpin(job)),
     Retarget(job, sizing) => local.sizing(Retarget(job, sizing)),
     Leave => local.leave(),
+    LastLabels(node) => local.last_labels(node),
     Label(change) => local.change_labels(change),
     MakeFaults(parts) => ready(local.faults.accept(parts)),
     Faults => ready(Ok(local.faults.views())),

@@ -88,6 +88,9 @@ fn failure(messages: &str, credentials: &[String]) -> BackupError {
         text += "; the daemon's user must be able to log in without a question: run `sudo ssh USER@HOST` on this node, \
                  accept the host key, and install a key without a passphrase";
     }
+    if messages.contains("\"ssh\": executable file not found") {
+        text += "; install an SSH client on this node, such as the package openssh-client";
+    }
     match text.is_empty() {
         true => BackupError::Killed,
         false => BackupError::Restic(starling_api::text::plain(&text)),

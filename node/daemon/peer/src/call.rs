@@ -126,6 +126,7 @@ calls! {
     pub FailedChecks -> Vec<(TaskId, String)>;
     pub RemoveJob(job: JobId) -> ();
     pub Requirements -> Vec<JobRequirements>;
+    pub LastLabels(node: NodeId) -> Option<std::collections::BTreeMap<String, String>>;
     pub Label(change: api::fleet::LabelChange) -> std::collections::BTreeMap<String, String>;
     pub MissingPaths(paths: Vec<String>) -> Vec<String>;
 }

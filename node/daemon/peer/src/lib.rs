@@ -189,6 +189,8 @@ pub enum PeerRequest {
     LatestImage(ImageLookup),
     /// Changes the node's labels.
     Label(starling_api::fleet::LabelChange),
+    /// The last labels that the node has seen of a member.
+    LastLabels(NodeId),
     /// The node's share of the usage history.
     UsageRecords(UsageQuery),
 }

@@ -21,6 +21,8 @@ use super::DEFAULT_PORT;
 
 /// Maximum time to wait for the daemon to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time to wait for a reload after that.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum size of a token, in bytes.
 const MAX_TOKEN_BYTES: u64 = 16 << 10;
@@ -80,6 +82,7 @@ pub(super) async fn join(args: JoinArgs) -> Result<ExitCode, CliError> {
     let member = before.filter(|health| health.cluster == cluster);
     seeds.retain(|seed| member.as_ref().is_none_or(|health| health.node.id != *seed));
     let members = joined(&client, &cluster, &seeds, member.is_some()).await?;
+    await_ingress_settings(&client).await;
     if args.json {
         output::json(&client.health().await?)?;
     } else {
@@ -89,6 +92,20 @@ pub(super) async fn join(args: JoinArgs) -> Result<ExitCode, CliError> {
         ))?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Waits for the reload in which the daemon applies the cluster's ingress settings. It would interrupt the next command.
+/// `status` reports a node that cannot apply them.
+async fn await_ingress_settings(client: &Client) {
+    let is_pending = async || {
+        let me = client.health().await?.node;
+        let pending = client.ingress().await?.pending;
+        Ok::<_, ClientError>(pending.iter().any(|node| node.id == me.id))
+    };
+    let until = Instant::now() + RELOAD_TIMEOUT;
+    while is_pending().await.unwrap_or(true) && Instant::now() < until {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Waits until the daemon has found a member of the cluster. Returns the number of nodes. `seeds` are the IDs of the

@@ -51,7 +51,8 @@ pub(super) const IGNORED: [(&str, &str); 23] = [
 
 /// Refused keys that have an alternative.
 #[rustfmt::skip]
-pub(super) const REMEDIES: [(&str, &str); 8] = [
+pub(super) const REMEDIES: [(&str, &str); 9] = [
+    ("address", "write `x-address` for a floating address"),
     ("volumes_from", "mount the same named volumes in both services"),
     ("external_links", "join the network of the other container"),
     ("cpu_quota", "use `cpus`"),

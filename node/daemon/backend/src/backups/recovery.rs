@@ -36,7 +36,7 @@ impl Cluster {
                 ..SetBackup::default()
             };
             let remedy = format!(
-                "install restic on the new node, let it reach {}, and repeat the command",
+                "repeat the command when the new node has restic and can reach {}",
                 state.plan.repository
             );
             let moved = self.set_backups(change).await;

@@ -13,6 +13,7 @@ use starling_placement::subnet;
 use starling_spec::addresses::MAX_ADDRESSES;
 use starling_spec::labels::{INGRESS, INGRESS_SETTINGS};
 use starling_views::views::node_ref;
+use starling_wire::NodeId;
 use starling_wire::trust::{Action, SharedIngress};
 
 use super::append_action;
@@ -110,20 +111,29 @@ fn check(engine: &Engine, settings: &SharedIngress) -> Result<(), ApiError> {
     Ok(())
 }
 
+/// The members that this daemon may still find, because it has just started or reloaded.
+pub(super) fn undiscovered(engine: &Engine) -> Vec<NodeId> {
+    let gossip = engine.gossip();
+    let is_starting = gossip.now().since(engine.started()) < RELOAD_TIME;
+    let members = engine.roster().members().keys().copied();
+    let is_unseen = |node: &NodeId| gossip.member(node).is_none() && !gossip.is_removed(node);
+    members
+        .filter(|node| is_starting && is_unseen(node))
+        .collect()
+}
+
 pub(super) fn view(engine: &Engine) -> IngressView {
     let stored = engine.roster().ingress();
     let mut view = IngressView {
         settings: stored.map(|(_, settings)| ingress_settings(settings)),
         ..IngressView::default()
     };
-    // During a reload, a node may count as dead, and afterwards it has to find the others again.
+    // During a reload, a node may count as dead.
     let gossip = engine.gossip();
     let is_recent = |at| gossip.now().since(at) < RELOAD_TIME;
-    let members = engine.roster().members().keys();
-    let unseen = members.filter(|node| gossip.member(node).is_none() && !gossip.is_removed(node));
-    let unseen = unseen.filter(|_| is_recent(engine.started()));
+    let unseen = undiscovered(engine).into_iter();
     view.pending
-        .extend(unseen.map(|node| node_ref(engine, node)));
+        .extend(unseen.map(|node| node_ref(engine, &node)));
     for member in gossip.members() {
         if !member.state.is_live() && !is_recent(member.since) {
             continue;

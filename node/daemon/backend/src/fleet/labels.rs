@@ -170,6 +170,15 @@ impl NodeService {
         Ok(labels)
     }
 
+    /// `None` if this node has never seen the member.
+    pub(crate) async fn last_labels(
+        &self,
+        node: NodeId,
+    ) -> Result<Option<BTreeMap<String, String>>, ApiError> {
+        self.read(move |engine| engine.member_labels(&node).cloned())
+            .await
+    }
+
     /// Waits until this node's view has these labels of a member, or of itself. A job that is submitted before could be
     /// refused, because no node meets its constraints.
     pub(super) async fn await_labels(

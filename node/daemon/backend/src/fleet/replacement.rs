@@ -17,6 +17,7 @@ use starling_engine::trust::Mode;
 use starling_http::VolumeChange;
 use starling_http::backend::fleet::Fleet as _;
 use starling_peer::backup::Recovery;
+use starling_peer::call;
 use starling_placement::constraint::{NAME_LABEL, REPLACES_LABEL, replaced_names};
 use starling_sorted::SortedSet;
 use starling_spec::labels::{INGRESS, INGRESS_ADDRESS, INGRESS_SETTINGS, NOTIFY};
@@ -26,6 +27,7 @@ use starling_wire::local_data::is_host_path;
 use starling_wire::trust::NodeRole;
 use tokio::time::{Instant, sleep};
 
+use super::ingress::undiscovered;
 use super::labels::is_from_users;
 use crate::Cluster;
 use crate::backups::{Progress, SETTLE_TIME, report};
@@ -36,6 +38,8 @@ use crate::volumes::is_reachable;
 /// Maximum wait for the new node to reload, and the interval between checks.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of admins that are asked for the labels of the old node.
+const MAX_ASKED: usize = 4;
 
 type Labels = BTreeMap<String, String>;
 
@@ -71,7 +75,7 @@ fn find_old(engine: &Engine, text: &str) -> Result<NodeRef, ApiError> {
     match (found, resolve_node(text, live)) {
         (Err(error), Ok(node)) if is_absent(&error) => Err(impossible(
             format!("node {} is alive", node.label()),
-            "shut it down first, or move its tasks and volumes with `starling drain NODE --deadline 10m`",
+            "if it has just been switched off, retry in a minute; otherwise shut it down first, or move its tasks and volumes with `starling drain NODE --deadline 10m`",
         )),
         (found, _) => found,
     }
@@ -97,7 +101,13 @@ fn configuration_notes(old: &NodeRef, labels: &Labels) -> Vec<String> {
     notes
 }
 
-fn plan(engine: &Engine, old: &str, new: &str) -> Result<Plan, ApiError> {
+/// `old_labels` is `None` if no reachable admin has seen the old node.
+fn plan(
+    engine: &Engine,
+    old: NodeRef,
+    old_labels: Option<Labels>,
+    new: &str,
+) -> Result<Plan, ApiError> {
     let roster = engine.roster();
     if roster.mode() != Mode::Locked {
         return Err(impossible(
@@ -105,7 +115,6 @@ fn plan(engine: &Engine, old: &str, new: &str) -> Result<Plan, ApiError> {
             "run `starling trust enable` and `starling trust lock` first",
         ));
     }
-    let old = find_old(engine, old)?;
     let new = resolve_node(new, known_nodes(engine).1).map_err(|error| {
         error.with_remedy("the new node must have joined, and be reachable; see `starling nodes`")
     })?;
@@ -124,9 +133,17 @@ fn plan(engine: &Engine, old: &str, new: &str) -> Result<Plan, ApiError> {
         ));
     }
 
-    let no_labels = Labels::new();
-    let [old_labels, new_labels] =
-        [old_id, new_id].map(|node| engine.member_labels(&node).unwrap_or(&no_labels));
+    let mut notes = Vec::new();
+    // An earlier attempt that has expelled the old node has copied its labels.
+    if old_labels.is_none() && role.is_some() {
+        notes.push(format!(
+            "the labels of {} are unknown; set them with `starling nodes label`",
+            old.label()
+        ));
+    }
+    let old_labels = old_labels.unwrap_or_default();
+    notes.extend(configuration_notes(&old, &old_labels));
+    let new_labels = engine.member_labels(&new_id).cloned().unwrap_or_default();
     let [mut granted, mut inherited] = [new_id, old_id].map(|node| {
         roster
             .member(&node)
@@ -137,15 +154,15 @@ fn plan(engine: &Engine, old: &str, new: &str) -> Result<Plan, ApiError> {
     inherited.remove(NAME_LABEL);
     granted.extend(inherited);
     let mut names = SortedSet::from([old.name.as_str()]);
-    for labels in [old_labels, new_labels, &granted] {
+    for labels in [&old_labels, &new_labels, &granted] {
         names.extend(replaced_names(labels));
     }
     let replaces = Vec::from_iter(names).join("+");
     granted.insert(REPLACES_LABEL.to_owned(), replaces.clone());
-    let mut labels = old_labels.clone();
+    let mut labels = old_labels;
     labels.retain(|key, _| is_from_users(key) && key != REPLACES_LABEL);
     Ok(Plan {
-        notes: configuration_notes(&old, old_labels),
+        notes,
         old,
         new,
         role,
@@ -163,15 +180,46 @@ struct Replacement {
 }
 
 impl Cluster {
+    /// The labels of a dead node. A node that has joined after its death must ask another admin.
+    async fn last_labels(&self, dead: NodeId) -> Result<Option<Labels>, ApiError> {
+        if let Some(labels) = self.local.last_labels(dead).await? {
+            return Ok(Some(labels));
+        }
+        let other_admins = |engine: &Engine| {
+            let others = engine
+                .gossip()
+                .live()
+                .filter(|node| *node != engine.gossip().me());
+            let admins = others.filter(|node| engine.roster().is_admin(node));
+            Vec::from_iter(admins.take(MAX_ASKED))
+        };
+        for admin in self.local.read(other_admins).await? {
+            let known = starling_peer::ask(&self.net, admin, &call::LastLabels(dead)).await;
+            if let Ok(Some(labels)) = known {
+                return Ok(Some(labels));
+            }
+        }
+        Ok(None)
+    }
+
     pub(super) async fn begin_replacement(
         &self,
         old: &str,
         new: &str,
     ) -> Result<ItemStream<BackupProgress>, ApiError> {
+        // A node that has just joined cannot yet tell a dead member from one that it has not reached.
+        while !self.local.read(undiscovered).await?.is_empty() {
+            sleep(POLL_INTERVAL).await;
+        }
         let (old, new) = (old.to_owned(), new.to_owned());
+        let old = self
+            .local
+            .read(move |engine| find_old(engine, &old))
+            .await??;
+        let old_labels = self.last_labels(parse(&old)?).await?;
         let plan = self
             .local
-            .read(move |engine| plan(engine, &old, &new))
+            .read(move |engine| plan(engine, old, old_labels, &new))
             .await??;
         let cluster = self.clone();
         Ok(report(move |progress| {
@@ -306,11 +354,12 @@ impl Replacement {
                 .collect(),
         };
         let old = parse(&self.plan.old)?;
-        match self
+        let recovered = self
             .cluster
             .recover_from_backup(old, recovery, &self.progress)
-            .await
-        {
+            .await;
+        let has_read_backup = recovered.is_ok();
+        match recovered {
             Ok(mut result) => {
                 self.result.restored.append(&mut result.restored);
                 self.result.problems.append(&mut result.problems);
@@ -326,7 +375,14 @@ impl Replacement {
             }
         }
         for volume in remaining {
-            self.promote(&volume, node).await?;
+            if has_read_backup || newest_copy(&volume).is_some() {
+                self.promote(&volume, node).await?;
+            } else {
+                self.result.problems.push(format!(
+                    "volume {}: it has no reachable copy, so its jobs wait; repeat the command when the backups can be read",
+                    volume.name
+                ));
+            }
         }
         Ok(())
     }

@@ -98,9 +98,13 @@ fn a_new_machine_gets_the_labels_jobs_and_volumes_of_a_dead_one() {
             state => Err(format!("{state:?}")),
         }
     });
-    // The new node then reloads for the cluster's ingress settings.
-    cluster::join(&lan, SHED, attic);
-    lan.run(attic, "starling nodes replace garage shed");
+    // The new node reloads for the cluster's ingress settings, and has yet to learn which members are dead.
+    let token = lan.run(attic, "starling token --for 1h");
+    let join = format!("echo {} | starling join", token.trim());
+    lan.run(
+        SHED,
+        &format!("{join} && starling nodes replace garage shed"),
+    );
     cluster::await_members(&lan, &[attic, cellar, SHED]);
 
     assert_eq!(read(&lan, "notes"), "copied\n");

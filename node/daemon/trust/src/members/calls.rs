@@ -61,7 +61,7 @@ fn rule(request: &PeerRequest) -> Rule {
         }
         Peer::Drain { .. } | Peer::Leave => Rule::Admin("drain other nodes"),
         Peer::Promote(..) | Peer::LatestImage(_) => Rule::Admin("update jobs"),
-        Peer::Label(_) => Rule::Admin("change labels"),
+        Peer::Label(_) | Peer::LastLabels(_) => Rule::Admin("change labels"),
         Peer::Audit(_) => Rule::Admin("read the audit log"),
         Peer::Backlog(..) => Rule::Admin("read a backlog on another node"),
         Peer::RemoveJob(_) => Rule::Admin("remove jobs"),
