@@ -207,7 +207,7 @@ impl Cluster {
         old: &str,
         new: &str,
     ) -> Result<ItemStream<BackupProgress>, ApiError> {
-        // A node that has just joined cannot yet tell a dead member from one that it has not reached.
+        // A node that has just joined cannot yet distinguish a dead member from one that it has not reached.
         while !self.local.read(undiscovered).await?.is_empty() {
             sleep(POLL_INTERVAL).await;
         }
