@@ -157,17 +157,17 @@ async fn a_pod_has_its_mounts_and_keeps_its_scratch_across_a_crash() {
         .await
         .ok();
     let script = "cat /conf/plain /conf/key/hidden /conf/key/plain /dev/shm/a /shared/b && touch /part/c /tmp/d /shared/e && ls /tmp/node-0 \
-        && [ $URL = two@$(hostname -i) ] && ps | grep -q 'sleep 99[9]' && touch /conf/scratch/crash";
+        && [ $URL = two@$(hostname -i) ] && ps | grep -q 'sleep 99[9]'";
     assert_eq!(
         run_in(&world, "mounts", script).await,
         "onetwoonethree\nfour\nc\n"
     );
-    run_in(
-        &world,
-        "mounts",
-        "[ $(wc -l </conf/scratch/runs) = 2 ] && [ -d /conf/scratch/made ]",
-    )
-    .await;
+    // The crash can end the command that causes it, which is then repeated. Only the first run is made to crash.
+    let crash = "cd /conf/scratch; cat runs; ls; [ $(wc -l <runs) = 2 ] || { mkdir once && touch crash; exit 1; }";
+    assert_eq!(
+        run_in(&world, "mounts", crash).await,
+        "run\nrun\nmade\nonce\nruns\n"
+    );
     let again = apply(&world, &project, &pod).await;
     assert!(
         again.out.contains("unchanged") && again.err.contains("Secret key"),
