@@ -34,7 +34,6 @@ mod pairs;
 mod prior;
 pub mod requests;
 mod search;
-pub mod stalls;
 mod twoway;
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ pub mod fairness;
 pub mod feasible;
 pub mod fit;
 pub mod gang;
+pub mod guard;
 pub mod items;
 pub mod learn;
 pub mod order;

@@ -12,7 +12,9 @@ mod service;
 mod traffic;
 
 pub use backlog::BacklogController;
-pub use deadline::{DeadlineController, ScaleUp, is_worth_moving, size_by_cpu_time};
+pub use deadline::{
+    DeadlineController, ScaleUp, is_worth_moving, seconds_per_wave, size_by_cpu_time, tasks_at_once,
+};
 pub use layout::{Adjustment, Limits, Replica, adjust};
 pub use right_size::RightSizer;
 pub use service::{Activity, Goal, Requirement, ServiceController, Tuning};

@@ -119,6 +119,14 @@ impl Sizing {
 }
 
 impl JobSpec {
+    /// Whether the job has a deadline, and several tasks that may run one after another.
+    pub fn runs_in_waves(&self) -> bool {
+        matches!(self.sizing.target, Some(PerformanceTarget::Finish(_)))
+            && self.count > 1
+            && !self.sharing.gang
+            && !self.batch.offers
+    }
+
     /// Replaces the sizing settings, and brings count, requests and limits into their ranges.
     pub fn set_sizing(&mut self, sizing: Sizing) {
         if let Some(count) = sizing.count {

@@ -4,6 +4,7 @@
 //! size of its tasks.
 
 use serde::{Deserialize, Serialize};
+use starling_placement::guard::Disturbance;
 use starling_placement::sizing::{Latencies, RequestCounts};
 use starling_placement::{ClassId, Resources};
 use starling_spec::job::Epoch;
@@ -116,6 +117,9 @@ pub struct UsageReport {
     /// Whether a service that is waking waits for capacity on its host.
     #[serde(rename = "y", skip_serializing_if = "is_default")]
     pub is_crowded: bool,
+    /// Whether a neighbour may slow it. Nodes of 0.4.0 skip this field.
+    #[serde(rename = "x", skip_serializing_if = "is_default")]
+    pub disturbance: Disturbance,
 }
 
 /// The state of a job's controller that its other owners need after a takeover.

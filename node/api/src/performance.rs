@@ -123,9 +123,12 @@ pub struct TaskUsageView {
     /// Whether it has the lowest CPU weight, because it would slow a service on its node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub yields: bool,
+    /// The measures that its node's guard takes against the job, or against others for its sake, as sentences.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guard: Vec<String>,
 }
 
-/// A class whose activity makes a service wait for a CPU, or such a service.
+/// A class that has been found to slow a service, or such a service.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct StallView {
     /// The name of the other class.

@@ -57,6 +57,9 @@ pub struct ClusterStatus {
     pub problems: Vec<Problem>,
     /// Number of further problems.
     pub more_problems: usize,
+    /// The limits that the guards of nodes have set in order to protect services, as sentences; at most 100.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guard: Vec<String>,
     /// Number of nodes in each state.
     pub nodes: BTreeMap<String, usize>,
     /// Number of jobs in each health state.
@@ -100,10 +103,18 @@ impl ClusterStatus {
             level: problems.first().map_or(HealthLevel::Ok, |it| it.level),
             problems,
             more_problems,
+            guard: Vec::new(),
             nodes: tally(nodes.iter().map(|node| node.state)),
             jobs: tally(jobs.items.iter().map(|job| job.health().state)),
             silent: jobs.silent.clone(),
         }
+    }
+
+    /// Adds the measures of the guards.
+    #[must_use]
+    pub fn with_guard(mut self, notes: impl Iterator<Item = String>) -> Self {
+        self.guard = notes.take(MAX_PROBLEMS).collect();
+        self
     }
 }
 

@@ -168,7 +168,7 @@ pub(crate) fn facts(page: &mut Page, job: &JobRequest, view: &PerformanceView, n
     noise_facts(page, view);
 }
 
-/// Adds a job's noisy neighbours, and the services that it slows.
+/// Adds a job's noisy neighbours, the services that it slows, and the guard's measures.
 pub(crate) fn noise_facts(page: &mut Page, view: &PerformanceView) {
     let list = |all: &[StallView]| {
         all.iter()
@@ -179,17 +179,12 @@ pub(crate) fn noise_facts(page: &mut Page, view: &PerformanceView) {
     };
     page.fact("slowed by", &list(&view.slowed_by))
         .fact("slows", &list(&view.slows));
-    let nodes: SortedSet<_> = view
-        .tasks
-        .iter()
-        .filter(|it| it.yields)
-        .map(|it| it.node.label())
-        .collect();
-    if !nodes.is_empty() {
-        page.fact(
-            "CPU weight",
-            &format!("lowered on {}", Vec::from_iter(nodes).join(", ")),
-        );
+    let notes = view.tasks.iter().flat_map(|task| {
+        let notes = task.guard.iter();
+        notes.map(|note| format!("on {}, {note}", task.node.label()))
+    });
+    for note in notes.collect::<SortedSet<_>>().iter().take(MAX_LISTED) {
+        page.fact("guard", note);
     }
 }
 

@@ -98,6 +98,9 @@ pub(crate) fn page(status: &ClusterStatus, jobs: &[JobSummary], style: Style) ->
     page.fact("status", &verdict)
         .fact("nodes", &Vec::from_iter(nodes).join(", "))
         .fact("jobs", &tally(current.clone()));
+    for note in status.guard.iter().take(MAX_ROWS) {
+        page.fact("guard", note);
+    }
     if total > 0 {
         let mut rows = Rows::new(&["!LEVEL", "~PROBLEM"]);
         for problem in status.problems.iter().take(MAX_ROWS) {

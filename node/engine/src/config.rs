@@ -60,6 +60,8 @@ pub struct Config {
     pub retry_max: Duration,
     /// The enabled parts of the placement policy.
     pub policy: Policy,
+    /// Whether the host protects its services and lends their idle CPU. Experiments turn it off for comparison.
+    pub has_guard: bool,
     /// Fixed class profiles. If `None`, the node learns them from measurements.
     pub classes: Option<Arc<dyn Classes>>,
 }
@@ -98,6 +100,7 @@ impl Default for Config {
             retry_first: Duration::from_secs(1),
             retry_max: Duration::from_secs(300),
             policy: Policy::default(),
+            has_guard: true,
             classes: None,
         }
     }

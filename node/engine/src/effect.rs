@@ -6,6 +6,7 @@
 //! ones. [`GroupCommit`](crate::GroupCommit) implements the second rule.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use starling_placement::Miss;
@@ -132,6 +133,14 @@ pub enum Effect {
     Left,
     /// Change the size of a running task.
     Resize(crate::sizing::Resize),
+    /// Freeze running tasks. They are thawed without a further effect, also if the daemon exits. Their checks wait, and
+    /// a task that is stopped is thawed first.
+    Freeze {
+        /// The placements.
+        tasks: Vec<(TaskId, Epoch)>,
+        /// The time after which they are thawed.
+        duration: Duration,
+    },
 }
 
 /// An operation on the data of volumes. Most are answered by [`VolumeEvent`](crate::VolumeEvent)s.

@@ -231,15 +231,17 @@ impl Engine {
                 self.host.estimate_io(&self.knowledge.learned);
                 let (_, host, mut ctx) = self.split(now, fx);
                 host.check_slowdowns(&mut ctx);
-                host.reclaim(&mut ctx);
+                host.relieve_memory(&mut ctx);
                 self.load_changed(now, fx);
             }
             Input::CpuTimes(times) => {
                 let was_touched = self.touched;
                 let (_, host, mut ctx) = self.split(now, fx);
                 host.on_cpu_times(times);
-                host.check_noise(&mut ctx);
-                self.touched = was_touched;
+                let has_acted = host.guard(&mut ctx);
+                let has_evicted = host.reclaim(&mut ctx);
+                let has_room = host.offer_measured_room(&ctx);
+                self.touched = was_touched || has_acted || has_evicted || has_room;
             }
             Input::Task(event) => {
                 let started = match &event {

@@ -5,6 +5,7 @@
 
 mod delivery;
 mod drain;
+mod guard;
 mod jobs;
 mod leases;
 mod monitor;
@@ -32,6 +33,8 @@ use crate::invariant::{invariant, violated};
 use crate::job::{bounded, is_task_ready};
 use crate::saved;
 use drain::Drain;
+pub use guard::GuardNote;
+use guard::Protection;
 pub use jobs::HostedJob;
 use jobs::HostedJobs;
 use leases::Leases;
@@ -83,7 +86,7 @@ pub struct AllocationView<'a> {
     pub runs: bool,
     /// Whether it is ready and not being stopped.
     pub ready: bool,
-    /// The reserved resources. Zero once it has exited, and for a best-effort task.
+    /// The reserved resources. Zero once it has exited and for a best-effort task, and without CPU that it borrows.
     pub reserves: Resources,
     /// Recent CPU use, if measured.
     pub cpu: Option<CpuUse>,
@@ -110,6 +113,7 @@ pub(crate) struct Host {
     monitor: Monitor,
     drain: Drain,
     sizer: Sizer,
+    protection: Protection,
 }
 
 impl Host {
@@ -370,7 +374,10 @@ impl Host {
     }
 
     /// Adds an allocation, and reserves its resources unless it has finished.
-    fn hold(&mut self, task: TaskId, held: Allocation) {
+    fn hold(&mut self, task: TaskId, mut held: Allocation) {
+        if let Some(spec) = self.jobs.spec(&task.job) {
+            held.raise_priority(spec.priority());
+        }
         invariant!(
             self.jobs.contains(&task.job),
             "allocation of {task} has no job"

@@ -57,7 +57,7 @@ pub use effect::{
     VolumeEffect,
 };
 pub use engine::{Engine, VolumeStatus};
-pub use host::{AllocationView, CpuUse, HoldView, HostedJob};
+pub use host::{AllocationView, CpuUse, GuardNote, HoldView, HostedJob};
 pub use input::{
     Command, CpuTime, HostSample, Input, RecoveredTask, RequestId, Target, TaskEvent, VolumeCheck,
     VolumeContent, VolumeEvent,

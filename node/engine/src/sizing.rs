@@ -23,6 +23,11 @@ pub(crate) const RESERVE_INTERVAL: Duration = Duration::from_secs(20);
 /// The reason with which that host rejects other services.
 pub(crate) const RESERVED_FOR_SLEEPER: &str = "its capacity is kept for a sleeping service";
 
+/// The reasons with which a host rejects a task for which it has free capacity.
+pub(crate) const LACKS_MEMORY: &str = "its available memory is too low for the expected peak";
+pub(crate) const PROTECTS_SERVICE: &str =
+    "tasks of this class make a service there miss its target";
+
 /// Whether the acting owner chooses the CPU of a job's tasks, because they serve its target together.
 pub(crate) const fn is_sized_by_owner(sizing: &Sizing) -> bool {
     matches!(
@@ -98,13 +103,17 @@ pub struct Resize {
     pub epoch: Epoch,
     /// The new reservation.
     pub size: Resources,
-    /// The CPU weight in millicores. It exceeds the reservation while a task with a `p95` target is quiet. It is 0 while
-    /// a task yields to a service that it would stall.
+    /// The CPU weight in millicores. It exceeds the reservation while a task with a `p95` target is quiet. It is lower for
+    /// a batch task beside a service, and 0 while the guard restrains a task.
     pub weight: u32,
     /// The hard CPU limit in millicores. `None` is unlimited.
     pub cpu_limit: Option<u32>,
     /// The hard memory limit in bytes. `None` is unlimited. An executor ignores a limit below the task's present one.
     pub memory_limit: Option<u64>,
+    /// The bytes per second that the task may read from each disk, and write to it. `None` is unlimited.
+    pub disk_limit: Option<u64>,
+    /// The memory in bytes above which the task's file cache is reclaimed. `None` is unlimited.
+    pub cache_limit: Option<u64>,
 }
 
 /// The measurements of a task on its host. Every running task has them, also without sizing settings.
@@ -173,6 +182,8 @@ pub enum Shortfall {
     Errors(u8),
     /// The length of the queue cannot be read.
     NoBacklog,
+    /// Responses stay slow although the tasks get the CPU that they ask for.
+    Slow,
 }
 
 impl Shortfall {
@@ -189,6 +200,7 @@ impl Shortfall {
             Self::NotCpuBound => "more CPU does not help".to_owned(),
             Self::NoReports => "a task or an ingress does not report".to_owned(),
             Self::NoProgress => "progress is unknown".to_owned(),
+            Self::Slow => "responses stay slow".to_owned(),
             Self::NoBacklog => "the backlog cannot be read".to_owned(),
             Self::Errors(percent) => format!("{percent}% of the responses are server errors"),
         }
@@ -201,9 +213,9 @@ impl Shortfall {
                 "raise `count`, or release a pinned count with `starling scale JOB auto`"
             }
             Self::CpuLimit => "raise `cpu`, or relax the target",
-            Self::NoCapacity(_) => "add a node, stop other jobs, or raise `priority`",
+            Self::NoCapacity(_) => "add a node, or stop other jobs",
             Self::Quota => "raise the quota with `starling project set`",
-            Self::NotCpuBound => {
+            Self::NotCpuBound | Self::Slow => {
                 "check the disks and services that the job waits for and its number of threads, or relax the target"
             }
             Self::Errors(_) => "check `starling logs` and the services that the job uses",

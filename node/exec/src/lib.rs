@@ -33,8 +33,8 @@ pub use starling_runner::project::{PROJECT_USERS, Project, ProjectLimits};
 pub use starling_runner::{
     Allocation, CommandOutput, Dialogue, ExecConfig, ExecError, ExecEvent, Executor, InsideError,
     Isolation, Launch, Machine, PASSABLE, Processes, Qemu, RunnerPid, Size, TaskLimits, TaskPids,
-    Typed, UserError, become_owner, clear_groups, forward_port, group_number, has_systemd, logs,
-    monotonic, raise_open_files, runner_main, sense, start_for_owner, user_ids,
+    Throttle, Typed, UserError, become_owner, clear_groups, forward_port, group_number,
+    has_systemd, logs, monotonic, raise_open_files, runner_main, sense, start_for_owner, user_ids,
 };
 
 /// Runs the hidden subcommand with the arguments after it. It becomes the task's program, the runner's watchdog, the

@@ -209,7 +209,7 @@ impl Inside {
             } else {
                 Vec::new()
             },
-            is_best_effort: isolation::is_best_effort(pid),
+            is_best_effort: crate::oom_score::is_best_effort(pid),
             mounts_of: (is_isolated || (is_root && isolation::has_other_mounts(pid)))
                 .then_some(pid),
             leash: Some(std::process::id()),

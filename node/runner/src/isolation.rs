@@ -19,10 +19,10 @@ use starling_sorted::SortedMap;
 use starling_wire::JobSpec;
 use thread_priority::{NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy};
 
+use crate::cgroup::Throttle;
+use crate::oom_score;
 use crate::project::Project;
 
-/// The `oom_score_adj` of best-effort tasks. At this maximum, the OOM killer chooses them before all other processes.
-pub const BEST_EFFORT_OOM_SCORE: i16 = 1_000;
 /// The niceness of the lowest priority.
 const MAX_NICE: i32 = 19;
 /// An omitted argument of `mount`.
@@ -38,6 +38,12 @@ pub struct Isolation {
     /// Whether the task gets only CPU time that no other task uses, and is killed first when memory runs out.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_best_effort: bool,
+    /// Whether the task has at most the priority `batch`, and is killed before services when memory runs out.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_batch: bool,
+    /// The limits that the guard has set before the task's start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub throttle: Option<Throttle>,
     /// Whether the task may be resized. It then has its own control groups from its start.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_resizable: bool,
@@ -69,10 +75,19 @@ impl Isolation {
         Self {
             cpu_request: Some(spec.main_need().cpu),
             is_best_effort: spec.priority() == Priority::BestEffort,
+            is_batch: spec.priority() <= Priority::Batch,
             is_resizable: !spec.sizing.is_default() && spec.vm.is_none(),
             has_dynamic_port: spec.has_dynamic_port(),
             items: items.collect(),
             ..Self::default()
+        }
+    }
+
+    /// The amount by which the task's `oom_score_adj` exceeds the daemon's, unless it is best-effort.
+    pub const fn oom_score(&self) -> i16 {
+        match self.is_batch {
+            true => oom_score::BATCH,
+            false => oom_score::SERVICE,
         }
     }
 
@@ -87,19 +102,10 @@ pub fn can_mount() -> bool {
     capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_ADMIN))
 }
 
-/// Whether a process belongs to a best-effort task, also in a container.
-pub(crate) fn is_best_effort(pid: u32) -> bool {
-    let score = fs::read_to_string(format!("/proc/{pid}/oom_score_adj"));
-    score.is_ok_and(|score| score.trim().parse() == Ok(BEST_EFFORT_OOM_SCORE))
-}
-
 /// Gives this process and its future children the lowest priority. It needs no privileges. Errors are ignored, because
 /// a sandbox may forbid some of the steps and each helps by itself.
 pub(crate) fn become_best_effort() {
-    let _ = fs::write(
-        "/proc/self/oom_score_adj",
-        BEST_EFFORT_OOM_SCORE.to_string(),
-    );
+    oom_score::become_first_victim();
     let _ = thread_priority::set_thread_priority_and_policy(
         thread_priority::thread_native_id(),
         ThreadPriority::Min,

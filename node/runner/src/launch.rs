@@ -9,6 +9,7 @@ use starling_wire::{
     Container, ContainerRuntime, Epoch, Health, JobSpec, Outcome, Port, Restart, Step, TaskId,
 };
 
+use crate::cgroup::Throttle;
 use crate::isolation::Isolation;
 use crate::vms::Machine;
 
@@ -81,15 +82,22 @@ pub struct TaskLimits {
     pub cpu_limit: Option<u32>,
     /// Hard memory limit in bytes. `None` means unlimited. A limit below the present one is ignored.
     pub memory_limit: Option<u64>,
+    /// The limits on disks and file cache. A runner of an earlier version ignores them.
+    #[serde(default)]
+    pub throttle: Throttle,
 }
 
 impl TaskLimits {
-    /// Creates the value from its fields.
+    /// A weight and limits without a throttle.
     pub const fn new(cpu_request: u32, cpu_limit: Option<u32>, memory_limit: Option<u64>) -> Self {
         Self {
             cpu_request,
             cpu_limit,
             memory_limit,
+            throttle: Throttle {
+                disk: None,
+                cache: None,
+            },
         }
     }
 
@@ -206,6 +214,7 @@ impl Launch {
             memory_limit: None,
             isolation: Isolation {
                 is_best_effort: self.isolation.is_best_effort,
+                is_batch: self.isolation.is_batch,
                 project: self.isolation.project.clone(),
                 ..Isolation::default()
             },
@@ -228,6 +237,8 @@ impl Launch {
     /// Resizes a task that has not started yet.
     pub fn resize(&mut self, limits: TaskLimits) {
         self.isolation.cpu_request = Some(limits.cpu_request);
+        self.isolation.is_resizable |= self.machine.is_none();
+        self.isolation.throttle = Some(limits.throttle).filter(|it| *it != Throttle::default());
         self.cpu_limit = limits.cpu_limit;
         self.memory_limit = limits.raise(self.memory_limit);
     }

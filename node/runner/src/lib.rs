@@ -18,6 +18,7 @@ pub mod isolation;
 pub mod launch;
 pub mod listening;
 pub mod logs;
+pub mod oom_score;
 mod open_files;
 pub mod paths;
 pub mod private_mounts;
@@ -32,7 +33,7 @@ pub mod user_spawner;
 pub mod vms;
 mod watchdog;
 
-pub use cgroup::has_systemd;
+pub use cgroup::{Throttle, has_systemd};
 pub use client::{ExecConfig, Processes, RunnerPid};
 pub use clock::{is_cancelled, monotonic};
 pub use enter::{enter_main, join_task};

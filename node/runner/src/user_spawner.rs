@@ -26,6 +26,7 @@ use rustix::process::{
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use crate::oom_score::OwnScore;
 use crate::protocol::{FrameReader, push_frame};
 use crate::runner::{Ending, Signals, with_mark};
 
@@ -46,6 +47,7 @@ pub(crate) struct Start {
     /// The variables to set or to remove.
     pub(crate) variables: Vec<(ByteBuf, Option<ByteBuf>)>,
     pub(crate) mark: u64,
+    pub(crate) oom_score: i16,
 }
 
 /// A message to the runner. Both sides are the same program, so the format has no version of its own.
@@ -73,6 +75,7 @@ pub(crate) fn serve(args: impl Iterator<Item = OsString>) -> io::Result<()> {
     rustix::stdio::dup2_stdin(File::open("/dev/null")?)?;
     let signals = Signals::register()?;
     rustix::thread::set_name(&std::ffi::CString::new(NAME)?)?;
+    let own_score = OwnScore::open();
     crate::enter::become_user(uid, gid, &[])?;
     // The tasks have the same user, and must not trace this process or take its socket.
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
@@ -93,7 +96,8 @@ pub(crate) fn serve(args: impl Iterator<Item = OsString>) -> io::Result<()> {
             }
             while let Some(starts) = frames.next::<Start>().map_err(io::Error::other)? {
                 for start in starts {
-                    let started = start.spawn(&mut pipes).map(Report::Started);
+                    let started = own_score.raised(start.oom_score, || start.spawn(&mut pipes));
+                    let started = started.map(Report::Started);
                     let failed = |it: io::Error| Report::Failed(it.raw_os_error(), it.to_string());
                     send(&socket, started.unwrap_or_else(failed))?;
                 }

@@ -136,7 +136,7 @@ pub struct Learned {
     common: Common,
     contention_model: ContentionModel,
     pairs: PairModel,
-    /// The factor by which a noisy class slows a service through its wait for a CPU, by those two classes.
+    /// The factor by which a noisy class slows a service, by those two classes.
     stalls: SortedMap<(ClassId, ClassId), f64>,
     used: u64,
     /// Number of cell changes since the last snapshot. `cells_at_refit` is the number of cells in that snapshot.

@@ -6,6 +6,8 @@ const RESERVE: f64 = 1.2;
 const BLIND_RESERVE: f64 = 1.5;
 /// The part of the allowed time in which a task is to finish.
 const AIM: f64 = 0.97;
+/// The part of the remaining time that the waves of a job are planned to fill. The rest is for slow tasks and full nodes.
+const WAVES_AIM: f64 = 0.6;
 /// Weight of a new measurement of the speed, and of one that is less than half of the average or follows much growth.
 const SMOOTHING: f64 = 0.2;
 const FAST_SMOOTHING: f64 = 0.5;
@@ -139,6 +141,27 @@ pub fn size_by_cpu_time(spent: f64, work: f64, used: f64, (elapsed, allowed): (f
 /// Whether a task that needs `left` more seconds should start again on a node where it needs `again`.
 pub fn is_worth_moving(elapsed: f64, left: f64, again: f64, allowed: f64) -> bool {
     elapsed + left > 0.9 * allowed && elapsed + again < 0.9 * (elapsed + left)
+}
+
+/// The number of tasks of `each` seconds that can follow each other within `left` seconds, with a reserve.
+fn waves(each: f64, left: f64) -> f64 {
+    libm::floor(WAVES_AIM * left / each.max(1e-3))
+}
+
+/// The seconds that each of `tasks` tasks may take, so that they run in as many waves as fit into `allowed` seconds if
+/// each needs at least `each`.
+pub fn seconds_per_wave(tasks: u32, each: f64, allowed: f64) -> f64 {
+    match waves(each, allowed).min(tasks.into()) {
+        ..2.0 => allowed,
+        waves => WAVES_AIM * allowed / waves,
+    }
+}
+
+/// The least number of tasks to run at a time so that `tasks` more of them end in time. `None` if all must start now.
+#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // Casts from floats saturate.
+pub fn tasks_at_once(tasks: f64, each: f64, left: f64) -> Option<u32> {
+    let waves = waves(each, left);
+    (waves >= 2.0).then(|| (libm::ceil(tasks / waves) as u32).max(1))
 }
 
 /// The run time of a class as a function of its size, by Amdahl's law.

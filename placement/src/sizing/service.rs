@@ -10,6 +10,7 @@ use std::time::Duration;
 use starling_sorted::SortedMap;
 
 use super::QUIET;
+use crate::guard::Disturbance;
 
 /// The seconds between two steps.
 const PERIOD: f64 = ServiceController::PERIOD.as_secs_f64();
@@ -90,6 +91,8 @@ pub struct Activity {
     pub overdue: f64,
     /// Open requests and connections at the end of the period.
     pub open: f64,
+    /// Whether a neighbour may have slowed it.
+    pub disturbance: Disturbance,
 }
 
 /// The values that a controller has learned.
@@ -144,6 +147,8 @@ struct Window {
     is_short: bool,
     /// Whether the load exceeded the ready tasks, as it does after a jump until new tasks have started.
     is_overloaded: bool,
+    /// Whether a neighbour may have slowed a task.
+    is_disturbed: bool,
 }
 
 impl Window {
@@ -158,6 +163,7 @@ impl Window {
         self.speed_seconds += task.speed * PERIOD;
         self.open += task.open * PERIOD;
         self.has_overlap |= task.open > 1.0;
+        self.is_disturbed |= task.disturbance != Disturbance::Unknown;
     }
 }
 

@@ -124,10 +124,17 @@ impl Latencies {
     }
 
     /// Number of requests that took longer than `limit`, to 5%.
-    pub(super) fn slower_than(&self, limit: Duration) -> u64 {
+    pub fn slower_than(&self, limit: Duration) -> u64 {
         let bucket = (BUCKETS_PER_DOUBLING * libm::log2(1e6 * limit.as_secs_f64())) as u8;
         let slower = self.0.iter().filter(|it| *it.0 > bucket);
         slower.map(|it| u64::from(*it.1)).sum()
+    }
+
+    /// The sum of the latencies in seconds, to 5%.
+    pub fn total_seconds(&self) -> f64 {
+        let each = self.0.iter();
+        each.map(|(bucket, requests)| f64::from(*requests) * micros(*bucket) / 1e6)
+            .sum()
     }
 
     /// The latency within which `share` of the requests were answered, to 5%. `None` without requests.
@@ -138,9 +145,13 @@ impl Latencies {
             seen += f64::from(**requests);
             seen >= rank
         })?;
-        let micros = libm::exp2((f64::from(*bucket) + 0.5) / BUCKETS_PER_DOUBLING);
-        Some(Duration::from_micros(micros as u64))
+        Some(Duration::from_micros(micros(*bucket) as u64))
     }
+}
+
+/// The typical latency of a bucket in microseconds.
+fn micros(bucket: u8) -> f64 {
+    libm::exp2((f64::from(bucket) + 0.5) / BUCKETS_PER_DOUBLING)
 }
 
 #[cfg(test)]

@@ -30,8 +30,12 @@ pub struct Workload {
     pub io_rate: u64,
     /// The bytes that a task of [`Kind::Compute`] reads per second of work.
     pub input_rate: f64,
-    /// Whether the services on a machine wait for half of their time beside these tasks, unless those yield.
+    /// Whether the services on a machine wait for half of their time beside these tasks, unless those have the lowest
+    /// weight.
     pub is_noisy: bool,
+    /// The seconds that a task of [`Kind::Compute`] adds to each request on its machine, by writing `io_rate` to its disk.
+    /// Both fall in proportion if the task is slowed.
+    pub disk_wait: f64,
     /// The items in a queue, each of which is a second of work. Tasks of [`Kind::Compute`] idle while it is empty.
     pub queue: Option<f64>,
     /// The working set of each task, in bytes.
@@ -71,6 +75,7 @@ impl Workload {
             io_rate: 0,
             input_rate: 0.0,
             is_noisy: false,
+            disk_wait: 0.0,
             queue: None,
             memory: 50 << 20,
             can_burst: false,

@@ -16,6 +16,7 @@ mod effects;
 mod execute;
 mod facts;
 mod framework;
+mod guard;
 mod invariant;
 mod lan;
 mod ledger;

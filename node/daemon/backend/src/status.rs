@@ -174,12 +174,12 @@ impl Status for Cluster {
                 .into_iter()
                 .map(|text| Problem::new(HealthLevel::Warning, text)),
         );
-        Ok(ClusterStatus::with_problems(
-            &nodes.items,
-            &jobs,
-            &volumes.items,
-            found,
-        ))
+        let guard = parts.iter().flat_map(|(node, part)| {
+            let notes = part.guard.iter();
+            notes.map(|note| format!("on {}, {note}", node.label()))
+        });
+        let status = ClusterStatus::with_problems(&nodes.items, &jobs, &volumes.items, found);
+        Ok(status.with_guard(guard))
     }
 
     async fn addresses(&self) -> Result<Answer<AddressView>, ApiError> {

@@ -12,13 +12,14 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use starling_api::NodeView;
 use starling_engine::addresses::{AddressAction, AddressInput};
+use starling_engine::sizing::Resize;
 use starling_engine::{
     CommandError, Effect, Effects, Engine, Event, Input, Reply, RequestId, Settled, TaskEvent,
     VolumeEvent,
 };
 use starling_exec::{
     ExecEvent, ExecEvents, Executor as _, Executors, HostIdentity, Launch, Project, ProjectLimits,
-    TaskLimits, identify,
+    identify,
 };
 use starling_local::clock::Clock;
 use starling_local::handle::{EventLog, Request};
@@ -34,7 +35,7 @@ use starling_sorted::SortedMap;
 use starling_transfer::Stage;
 use starling_views::views;
 use starling_volumes::VolumeTransfers;
-use starling_wire::{JobSpec, NodeId, NodeStatic, Outcome};
+use starling_wire::{Epoch, JobSpec, NodeId, NodeStatic, Outcome, TaskId};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::addresses::Addresses;
@@ -43,7 +44,7 @@ use super::decisions::Decisions;
 use super::fetches::Fetches;
 use super::isolation::{self, IsolationLabel};
 use super::journal::{Journal, Stored};
-use super::launch::{launch, to_task_event};
+use super::launch::{launch, task_limits, to_task_event};
 use super::links::Links;
 use super::refusals::RefusalLog;
 use super::sensors::Sensors;
@@ -608,11 +609,8 @@ impl Driver {
                 Effect::Token { task, epoch, token } => {
                     self.parts.executor.token(task, epoch, token);
                 }
-                Effect::Resize(to) => {
-                    self.launch();
-                    let limits = TaskLimits::new(to.weight, to.cpu_limit, to.memory_limit);
-                    self.parts.stage.resize((to.task, to.epoch), limits);
-                }
+                Effect::Resize(to) => self.resize(to),
+                Effect::Freeze { tasks, duration } => self.freeze(tasks, duration),
                 Effect::Lease { task, epoch, until } => {
                     leases.push((task, epoch, self.parts.clock.monotonic(until)));
                 }
@@ -701,6 +699,27 @@ impl Driver {
     }
 
     /// Sends the pending launches to the executor as one message.
+    fn resize(&mut self, to: Resize) {
+        let (key, limits) = ((to.task, to.epoch), task_limits(to));
+        let unsent = self.launches.last_mut();
+        if let Some(launch) = unsent.filter(|launch| (launch.task, launch.epoch) == key) {
+            launch.resize(limits);
+        }
+        self.launch();
+        self.parts.stage.resize(key, limits);
+    }
+
+    /// Freezes tasks in the background. The time includes the wait for another freeze, such as that of a copy.
+    fn freeze(&self, tasks: Vec<(TaskId, Epoch)>, duration: Duration) {
+        let executor = self.parts.executor.clone();
+        starling_spawn::spawn(tokio::time::timeout(duration, async move {
+            match executor.freeze(&tasks, duration).await {
+                Ok(mut frozen) => frozen.interrupted().await,
+                Err(error) => tracing::debug!(%error, "the guard cannot freeze its suspects"),
+            }
+        }));
+    }
+
     fn launch(&mut self) {
         if !self.launches.is_empty() {
             self.parts

@@ -1,7 +1,8 @@
 //! Conversions between the types of the engine and of the executors.
 
+use starling_engine::sizing::Resize;
 use starling_engine::{RecoveredTask, TaskEvent};
-use starling_exec::{Allocation, ExecEvent, Isolation, Launch, Machine};
+use starling_exec::{Allocation, ExecEvent, Isolation, Launch, Machine, TaskLimits, Throttle};
 use starling_wire::{Epoch, JobSpec, TaskId};
 
 /// Converts an executor's event about a running task.
@@ -39,6 +40,18 @@ pub fn held_task(held: Allocation) -> RecoveredTask {
         epoch: held.epoch,
         ended: held.ended,
         note: held.note,
+    }
+}
+
+pub(crate) const fn task_limits(resize: Resize) -> TaskLimits {
+    TaskLimits {
+        cpu_request: resize.weight,
+        cpu_limit: resize.cpu_limit,
+        memory_limit: resize.memory_limit,
+        throttle: Throttle {
+            disk: resize.disk_limit,
+            cache: resize.cache_limit,
+        },
     }
 }
 

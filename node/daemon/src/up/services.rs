@@ -344,6 +344,7 @@ async fn restore(
             classes: args.placement == Placement::Fit,
             ..Policy::default()
         },
+        has_guard: std::env::var_os("STARLING_TEST_NO_GUARD").is_none(),
         ..Config::for_memory(machine.fixed.capacity.memory)
     };
     let mut seed = [0; 32];

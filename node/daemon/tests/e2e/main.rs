@@ -35,6 +35,7 @@ mod fleet;
 mod frameworks;
 mod gangs;
 mod garbage;
+mod guard;
 mod healing;
 mod host_header;
 mod ingress;

@@ -193,13 +193,9 @@ fn check_slice_limit(guest: &mut Guest, tasks: &[Task; 2]) {
     assert_killed_at(guest, tasks, 600);
 }
 
-#[test]
-#[ignore = "takes minutes in emulated machines"]
-fn limits_freezing_priorities_and_isolation_outlast_a_reload_of_systemd() {
-    let Some(lab) = Lab::with_docker() else {
-        return;
-    };
-    let guest = &mut lab.boot("one", 1);
+/// Boots a guest with Docker, the test image and the package.
+fn boot(lab: &Lab) -> Guest {
+    let mut guest = lab.boot("one", 1);
     guest.ready();
     guest.ok("systemctl start docker");
     guest.ok(BUILD_IMAGE);
@@ -209,7 +205,81 @@ fn limits_freezing_priorities_and_isolation_outlast_a_reload_of_systemd() {
         guest.ok("docker info --format '{{.CgroupVersion}} {{.CgroupDriver}}'"),
         "2 systemd\n"
     );
+    guest
+}
 
+/// A service that is slow while any task writes to `/srv/beat`, and three clients.
+const SERVICE: &str = r#"set -e
+install -d -m 777 /srv/beat
+cat >/srv/answer <<'END'
+#!/bin/sh
+while read -r line && [ ${#line} -gt 1 ]; do :; done
+: >/srv/beat/file
+sleep 0.3
+[ -s /srv/beat/file ] && sleep 1.5
+printf 'HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n'
+END
+chmod +x /srv/answer
+sed -i '1i ingress = true\nacme = "off"' /etc/starling/config.toml
+systemctl reload starling
+starling run --name web --restart always --expose auto --publish web.lan --target p95=1500ms -- \
+    sh -c 'exec busybox nc -ll -p $STARLING_PORT -e /srv/answer'
+for client in 1 2 3; do
+    systemd-run sh -c 'while :; do busybox wget -qO- --header "Host: web.lan" http://127.0.0.1/; sleep 0.2; done'
+done"#;
+
+/// No limit keeps the writer from slowing the service, so the guard takes all of its steps.
+fn check_guard(guest: &mut Guest, kind: &str) {
+    let name = format!("{kind}-writer");
+    let keys = match kind {
+        "container" => "image = 'busybox:1'\nvolumes = ['/srv/beat:/srv/beat']",
+        _ => "",
+    };
+    let job = format!(
+        "name = '{name}'\nclass = '{name}'\ngrace = '0s'\n{keys}\n\
+         command = ['sh', '-c', 'while :; do echo >/srv/beat/file; done 2>/dev/null', '{name}']"
+    );
+    let apply = "cat >/tmp/job.toml && starling apply --detach -f /tmp/job.toml";
+    assert_eq!(guest.run(apply, &job).code, 0);
+    let pid = guest.until(&format!("pgrep --full '^sh -c .* {name}$'"));
+    let group = format!(
+        "$(sed 's|^0::|/sys/fs/cgroup|; s|/starling-freeze-.*||' /proc/{}/cgroup)",
+        pid.trim()
+    );
+    for (file, pattern) in [
+        ("cpu.max", "^[0-9]{4} "),
+        ("io.max", "wbps=[0-9]"),
+        ("memory.high", "^[0-9]"),
+    ] {
+        guest.until(&format!("grep -E '{pattern}' {group}/{file}"));
+    }
+    guest.ok(&format!("grep -x 1 {group}/cpu.idle {group}/cpu.weight"));
+    guest.until(&format!("starling why web | grep 'slowed by.*{name}'"));
+    guest.until(&format!("starling status | grep '{name} is refused'"));
+    guest.until(&format!("test ! -e /proc/{}", pid.trim()));
+    guest.ok(&format!("starling stop {name}"));
+}
+
+#[test]
+#[ignore = "takes minutes in emulated machines"]
+fn the_guard_takes_each_step_against_processes_and_containers() {
+    let Some(lab) = Lab::with_docker() else {
+        return;
+    };
+    let guest = &mut boot(&lab);
+    guest.ok(SERVICE);
+    for kind in KINDS {
+        check_guard(guest, kind);
+    }
+}
+
+#[test]
+#[ignore = "takes minutes in emulated machines"]
+fn limits_freezing_priorities_and_isolation_outlast_a_reload_of_systemd() {
+    let Some(lab) = Lab::with_docker() else {
+        return;
+    };
+    let guest = &mut boot(&lab);
     let ordinary = start_each(guest, "open", "plain", "");
     check_task_limits(guest);
     for task in &ordinary {

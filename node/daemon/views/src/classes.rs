@@ -15,6 +15,9 @@ use super::views::node_ref;
 const MAX_NEIGHBOURS: usize = 3;
 /// Maximum number of classes in the interference table. Those with the most measurements are chosen.
 const MAX_PAIRED: usize = 48;
+/// The range of a pair with fewer samples than the first number reaches at least this multiple of its estimate.
+const MIN_SAMPLES: u32 = 3;
+const UNMEASURED_RANGE: f64 = 1.5;
 /// The standard deviation of a logarithm that was measured once.
 const PRIOR_DEVIATION: f64 = 0.25;
 
@@ -141,11 +144,13 @@ impl<'a> Paired<'a> {
 
 /// The estimated slowdown of each pair of classes on a machine with this node's CPU count, worst first.
 pub fn interference(engine: &Engine) -> Vec<PairView> {
-    let ids: SortedSet<ClassId> = engine.learned().disturbing().collect();
+    let ids = engine.learned().disturbing();
+    let ids: SortedSet<ClassId> = ids.chain(engine.learned().all_victims()).collect();
+    let is_noisy = |class| engine.learned().victims(class).next().is_some();
     let names = engine.gossip().observations().classes();
     let classes = names.map(|name| Paired::new(engine, name));
     let mut classes: Vec<_> = classes
-        .filter(|class| class.samples > 0.0 || ids.contains(&class.id))
+        .filter(|class| class.samples > 0.0 || ids.contains(&class.id) || is_noisy(class.id))
         .collect();
     classes.order_by(|a, b| b.measurements().total_cmp(&a.measurements()));
     classes.truncate(MAX_PAIRED);
@@ -182,6 +187,19 @@ fn pair(engine: &Engine, class: &Paired<'_>, other: &Paired<'_>) -> PairView {
     let mut view = PairView::from(estimate(engine, class, other, platform));
     view.platform = Some(platform.to_owned());
     view.samples = class.beside(other, platform).count.ceil() as u32;
+    let mut stalls = engine.learned().victims(other.id);
+    if let Some((_, slowdown)) = stalls.find(|(victim, _)| *victim == class.id) {
+        // A guard has measured this pair directly.
+        let factor = (slowdown / view.estimate.slowdown).max(1.0);
+        view.estimate.slowdown *= factor;
+        view.estimate.high *= factor;
+        view.samples += 1;
+    }
+    if view.samples < MIN_SAMPLES {
+        // The sensors miss some resources, such as a slow disk, so they cannot show that a pair is harmless.
+        let least = UNMEASURED_RANGE * view.estimate.slowdown;
+        view.estimate.high = view.estimate.high.max(least);
+    }
     view.failures = failures(platform).ceil() as u32;
     view.failure_risk = engine.learned().failure_risk(class.id, other.id, platform);
     view

@@ -10,6 +10,7 @@ use starling_api::{
 use starling_engine::addresses::{State, User};
 use starling_engine::trust::shares_pod_network;
 use starling_engine::{Engine, Job, JobState};
+use starling_placement::guard::Step;
 use starling_sorted::{SortedMap, SortedSet};
 use starling_wire::declared::Phase;
 use starling_wire::secrets::SecretVersion;
@@ -23,6 +24,9 @@ use crate::names;
 pub struct NodeFindings {
     /// The node's own problems, some with the affected job.
     pub problems: Vec<(HealthLevel, Option<JobId>, String)>,
+    /// The limits that the node's guard has set, unless they are problems.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub guard: Vec<String>,
     /// Whether an external proxy reads the published names from this node.
     pub has_proxy: bool,
     /// On an ingress worker without the grant for TLS keys, a published host for which it has no certificate.
@@ -141,6 +145,15 @@ impl NodeFindings {
                     "another program would find outdated data in volume {volume}, which has moved: {error}"
                 );
                 found.problems.push((HealthLevel::Warning, None, text));
+            }
+        }
+        for note in engine.guard_notes() {
+            if note.is_starved {
+                found
+                    .problems
+                    .push((HealthLevel::Warning, Some(note.job), note.text));
+            } else if note.restraint.is_some_and(|(step, _)| step > Step::Weight) {
+                found.guard.push(note.text);
             }
         }
         let restricted = engine.roster().restricted_projects();

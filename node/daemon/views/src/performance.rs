@@ -5,7 +5,7 @@ use starling_api::{
     TargetKind, TargetState, TargetView, TaskUsageView,
 };
 use starling_engine::sizing::{self, TargetStatus};
-use starling_engine::{Engine, Job, JobState};
+use starling_engine::{Engine, GuardNote, Job, JobState};
 use starling_placement::{ClassId, Resources};
 use starling_sorted::Order as _;
 use starling_wire::{JobId, JobSpec, PerformanceTarget, Port, TaskId};
@@ -193,6 +193,11 @@ pub fn usage(
         0 => port.host.to_string(),
         _ => port.to_string(),
     };
+    let concerns = |note: &GuardNote| {
+        note.job == job || note.restraint.is_some_and(|(_, service)| service == job)
+    };
+    let notes = engine.guard_notes().into_iter().filter(concerns);
+    let guard: Vec<String> = notes.map(|note| note.text).collect();
     let running = engine.held();
     let running = running.filter(|held| held.task.job == job && held.runs && held.ended.is_none());
     let views = running.map(|held| {
@@ -207,7 +212,8 @@ pub fn usage(
                 memory: measured.memory,
             },
             ports: Vec::from_iter(ports((held.task, held.epoch)).into_iter().map(port)),
-            yields: engine.yields(held.task),
+            yields: engine.guard_step(held.task).is_some(),
+            guard: guard.clone(),
         }
     });
     views.collect()

@@ -1,10 +1,12 @@
 //! The engine's entry points for performance targets, right-sizing and sleep.
 
+use starling_placement::guard::Step;
 use starling_wire::sizing::SizingMessage;
 use starling_wire::{JobId, JobSpec, NodeId, TaskId, Time};
 
 use super::Engine;
 use crate::effect::Effects;
+use crate::host::GuardNote;
 use crate::sizing::estimate::estimate;
 use crate::sizing::{SizeEstimate, SizingInput, TargetStatus, TaskSize};
 
@@ -19,9 +21,14 @@ impl Engine {
         self.host.task_size(task)
     }
 
-    /// Whether a task on this node has the lowest CPU weight, because it would stall a service.
-    pub fn yields(&self, task: TaskId) -> bool {
-        self.host.yields(task)
+    /// The step that the guard has taken against a task on this node.
+    pub fn guard_step(&self, task: TaskId) -> Option<Step> {
+        self.host.guard_step(task)
+    }
+
+    /// The jobs that are restrained or starved on this node.
+    pub fn guard_notes(&self) -> Vec<GuardNote> {
+        self.host.guard_notes()
     }
 
     /// The size and duration of a job's tasks, if its class is known.

@@ -2,7 +2,6 @@
 
 mod company;
 pub(super) mod cpu;
-mod noise;
 mod overdue;
 pub(super) mod pressure;
 pub(super) mod progress;
@@ -36,7 +35,6 @@ pub(super) struct Monitor {
     used_by_tasks: Option<u32>,
     slowdown: SlowdownLimits,
     checks: Checks,
-    pub(super) noise: noise::Noise,
     /// Measurements that the engine has not collected yet.
     measured: Vec<Measurement>,
 }
@@ -49,6 +47,17 @@ impl Monitor {
             free.disk = free.disk.min(sample.disk_free);
         }
         free
+    }
+
+    /// The bytes that the machine has left. They are unlimited before the first reading.
+    pub(super) fn memory_available(&self) -> u64 {
+        self.sample.map_or(u64::MAX, |it| it.memory_available)
+    }
+
+    /// Records that a class slows a service by a factor.
+    pub(super) fn note_stall(&mut self, noisy: &str, service: &str, slowdown: f64) {
+        let what = Measured::Stalled(service.to_owned(), slowdown);
+        self.measured.push(Measurement::new(noisy, what));
     }
 
     /// The unused part of `capacity`, in millicores.

@@ -1,5 +1,7 @@
 //! The allocations on this node, with their totals: reserved resources, and counts by class and by owner.
 
+use std::time::Duration;
+
 use starling_placement::items::AssignedItem;
 use starling_placement::{ClassId, Priority, Resources};
 use starling_sorted::SortedMap;
@@ -18,6 +20,7 @@ use crate::input::RecoveredTask;
 use crate::invariant::{invariant, violated};
 use crate::job::bounded;
 use crate::saved::AllocationRow;
+use crate::sizing::Resize;
 
 /// The lifecycle stage of an allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +59,8 @@ struct Grant {
     is_preemptible: bool,
     /// Whether it runs in capacity that is held for a gang.
     is_borrower: bool,
+    /// Whether its CPU is not reserved, but lent by services.
+    borrows_cpu: bool,
 }
 
 /// A task that this host holds for an owner.
@@ -75,6 +80,10 @@ pub(super) struct Allocation {
     pub(super) cpu: CpuMeter,
     /// Its usage and its sizing state, once it has either.
     pub(super) usage: Option<Box<UsageMeter>>,
+    /// The size, the weight and the limits that the executor has. `None` after a restart of the daemon.
+    pub(super) applied: Option<Resize>,
+    /// The time for which it has wanted a CPU and got almost none.
+    pub(super) starved_for: Duration,
     /// The state of its slowdown limit, once monitored.
     pub(super) watched: Option<LimitStatus>,
     /// The progress that it reported.
@@ -107,6 +116,7 @@ impl Allocation {
                 items: row.items,
                 is_preemptible: row.priority.is_some(),
                 is_borrower: false,
+                borrows_cpu: false,
             },
             ran: stage == Stage::Running,
             ended: matches!(stage, Stage::Ended(_)).then_some(now),
@@ -116,6 +126,8 @@ impl Allocation {
             start: None,
             cpu: CpuMeter::default(),
             usage: None,
+            applied: None,
+            starved_for: Duration::ZERO,
             watched: None,
             work: None,
             token: 0,
@@ -142,6 +154,12 @@ impl Allocation {
         self.grant.demand.terms.priority
     }
 
+    /// Gives a new allocation the priority of its job. The row of a task that cannot be preempted has none.
+    pub(super) fn raise_priority(&mut self, priority: Priority) {
+        let own = &mut self.grant.demand.terms.priority;
+        *own = priority.max(*own);
+    }
+
     pub(super) fn items(&self) -> &[AssignedItem] {
         &self.grant.items
     }
@@ -165,10 +183,18 @@ impl Allocation {
         self.grant.is_borrower = borrows && self.grant.is_preemptible;
     }
 
+    pub(super) const fn borrows_cpu(&self) -> bool {
+        self.grant.borrows_cpu
+    }
+
     /// The resources that are unavailable to other tasks. A best-effort task has none.
     pub(super) fn reserves(&self) -> Resources {
         match self.priority() {
             Priority::BestEffort => Resources::default(),
+            _ if self.grant.borrows_cpu => Resources {
+                cpu: 0,
+                ..self.grant.demand.resources
+            },
             _ => self.grant.demand.resources,
         }
     }
@@ -210,12 +236,48 @@ impl Allocation {
     }
 }
 
+/// The requests of some allocations, by the way in which they are served.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Totals {
+    reserved: Resources,
+    best_effort: Resources,
+    borrowed_cpu: u32,
+}
+
+impl Totals {
+    fn of(held: &Allocation) -> Self {
+        let unreserved = held.demand().resources.minus(&held.reserves());
+        let mut totals = Self {
+            reserved: held.reserves(),
+            ..Self::default()
+        };
+        match held.priority() {
+            Priority::BestEffort => totals.best_effort = unreserved,
+            _ => totals.borrowed_cpu = unreserved.cpu,
+        }
+        totals
+    }
+
+    fn add(&mut self, held: &Allocation) {
+        let own = Self::of(held);
+        self.reserved = self.reserved.plus(&own.reserved);
+        self.best_effort = self.best_effort.plus(&own.best_effort);
+        self.borrowed_cpu = self.borrowed_cpu.saturating_add(own.borrowed_cpu);
+    }
+
+    fn subtract(&mut self, held: &Allocation) {
+        let own = Self::of(held);
+        self.reserved = self.reserved.minus(&own.reserved);
+        self.best_effort = self.best_effort.minus(&own.best_effort);
+        self.borrowed_cpu = self.borrowed_cpu.saturating_sub(own.borrowed_cpu);
+    }
+}
+
 /// All allocations on this node, including finished ones that their owners have not acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct Placements {
     held: SortedMap<TaskId, Allocation>,
-    reserved: Resources,
-    best_effort: Resources,
+    totals: Totals,
     running: u32,
     classes: SortedMap<ClassId, u32>,
     by_owner: SortedMap<NodeId, u32>,
@@ -237,9 +299,7 @@ impl Placements {
     }
 
     fn count(&mut self, held: &Allocation) {
-        self.reserved = self.reserved.plus(&held.reserves());
-        let unreserved = held.demand().resources.minus(&held.reserves());
-        self.best_effort = self.best_effort.plus(&unreserved);
+        self.totals.add(held);
         self.running += 1;
         *self.classes.entry(held.demand().class).or_default() += 1;
         self.count_owner(held.owner);
@@ -265,6 +325,7 @@ impl Placements {
             "cannot restart {task}: it has not finished"
         );
         (held.stage, held.since, held.ended) = (stage, now, None);
+        held.grant.borrows_cpu = false;
         held.delivery.mark_restart();
         let held = held.clone();
         self.count(&held);
@@ -272,15 +333,21 @@ impl Placements {
 
     /// Changes the request of an unfinished allocation.
     pub(super) fn resize(&mut self, task: TaskId, size: Resources) {
+        self.change_grant(task, |grant| grant.demand.resources = size);
+    }
+
+    /// Lets an unfinished batch task borrow its CPU, or reserve it.
+    pub(super) fn set_borrows_cpu(&mut self, task: TaskId, borrows: bool) {
+        self.change_grant(task, |grant| grant.borrows_cpu = borrows);
+    }
+
+    fn change_grant(&mut self, task: TaskId, change: impl FnOnce(&mut Grant)) {
         let Some(held) = self.held.get_mut(&task).filter(|held| !held.is_finished()) else {
-            return violated!("cannot resize {task}: it does not run");
+            return violated!("cannot change the reservation of {task}: it does not run");
         };
-        let before = std::mem::replace(&mut held.grant.demand.resources, size);
-        let total = match held.priority() {
-            Priority::BestEffort => &mut self.best_effort,
-            _ => &mut self.reserved,
-        };
-        *total = total.minus(&before).plus(&size);
+        self.totals.subtract(held);
+        change(&mut held.grant);
+        self.totals.add(held);
     }
 
     /// Marks an allocation as finished and frees its resources.
@@ -288,15 +355,13 @@ impl Placements {
         let Some(held) = self.held.get_mut(&task) else {
             return violated!("{task} exited but has no allocation");
         };
-        let counted = self.running > 0 && held.reserves().fits(&self.reserved);
+        let counted = self.running > 0 && held.reserves().fits(&self.totals.reserved);
         invariant!(
             counted && !held.is_finished(),
             "{task} exited but had no reservation"
         );
         (held.stage, held.ended) = (Stage::Ended(outcome), Some(now));
-        self.reserved = self.reserved.minus(&held.reserves());
-        let unreserved = held.demand().resources.minus(&held.reserves());
-        self.best_effort = self.best_effort.minus(&unreserved);
+        self.totals.subtract(held);
         self.running -= 1;
         let (class, owner) = (held.demand().class, held.owner);
         discount(&mut self.classes, &class);
@@ -353,12 +418,17 @@ impl Placements {
 
     /// The total requests of the unfinished best-effort allocations.
     pub(super) const fn best_effort(&self) -> Resources {
-        self.best_effort
+        self.totals.best_effort
+    }
+
+    /// The total CPU that unfinished batch tasks borrow, in millicores.
+    pub(super) const fn borrowed_cpu(&self) -> u32 {
+        self.totals.borrowed_cpu
     }
 
     /// The total resources reserved by the other unfinished allocations.
     pub(super) const fn reserved(&self) -> Resources {
-        self.reserved
+        self.totals.reserved
     }
 
     /// Number of unfinished allocations.
@@ -388,7 +458,7 @@ impl Placements {
         }
         let of = |all: &Self| {
             let (classes, owners) = (all.classes.clone(), all.by_owner.clone());
-            (all.running, all.reserved, all.best_effort, classes, owners)
+            (all.running, all.totals, classes, owners)
         };
         if of(&sums) == of(self) {
             Ok(())

@@ -5,6 +5,7 @@ pub(super) mod capacity;
 mod claims;
 mod hold_requests;
 pub(super) mod holds;
+mod lending;
 mod load;
 pub(super) mod occupancy;
 mod offers;

@@ -1,9 +1,10 @@
 //! Measuring and resizing the tasks on this host.
 //!
 //! The host chooses the memory of tasks, and their CPU unless that follows the requests to a whole service. It grows
-//! them from free capacity only. In a project with a quota it reports the size that it wants, and the owner grants it.
+//! them from free capacity, and services also from the CPU of batch tasks. In a project with a quota it reports the size that it wants, and the owner grants it.
 
 mod classes;
+mod memory;
 pub(super) mod meter;
 mod reads;
 mod sleepers;
@@ -23,16 +24,13 @@ use super::monitor::progress::Work;
 use super::placements::Stage;
 use super::scheduler::capacity::set_variable;
 use crate::context::Ctx;
-use crate::effect::Effect;
 use crate::saved;
 use crate::sizing::estimate::{SizeColumn, SizeMeasurement, speed_on};
-use crate::sizing::{Resize, TaskSize, TaskUsage, is_sized_by_owner, report_interval};
+use crate::sizing::{TaskSize, TaskUsage, is_sized_by_owner, report_interval};
 use meter::UsageMeter;
 
 /// Maximum number of tasks in one usage report.
 const MAX_REPORTS: usize = 32;
-/// The CPU weight of a quiet task with a `p95` target, in millicores.
-const QUIET_WEIGHT: u32 = 2_000;
 
 /// The sizing state that belongs to no single allocation.
 #[derive(Debug, Default)]
@@ -79,8 +77,7 @@ impl Host {
         held.usage = None;
         held.cpu.set_limit(spec.cpu_limit);
         if !spec.sizing.is_default() {
-            held.usage.get_or_insert_default().applied =
-                Some((spec.need, spec.need.cpu, spec.cpu_limit, spec.memory_limit));
+            held.usage.get_or_insert_default();
             let most = spec
                 .cpu_limit
                 .unwrap_or(u32::MAX)
@@ -163,7 +160,10 @@ impl Host {
             .get(&task)
             .filter(|held| *held.stage() == Stage::Running);
         held.map(|held| {
-            let free = self.capacity_for_growth(held.priority(), ctx);
+            let mut free = self.capacity_for_growth(held.priority(), ctx);
+            if held.borrows_cpu() {
+                free.cpu = 0;
+            }
             self.left_by_sleepers(held.demand().class, held.priority(), ctx)
                 .map_or(free, |left| smaller(&free, &left))
         })
@@ -218,6 +218,10 @@ impl Host {
                 Some(_) => size.cpu,
             });
         }
+        if spec.runs_in_waves() {
+            // Its owner has planned the next wave, so the task cannot take all the time until the deadline.
+            wanted.cpu = wanted.cpu.max(size.cpu);
+        }
         meter.wanted = Some(wanted);
         let allowed = if has_quota {
             smaller(&wanted, &size)
@@ -244,7 +248,7 @@ impl Host {
         else {
             return false;
         };
-        let before = held.demand().resources;
+        let (before, priority) = (held.demand().resources, held.priority());
         let mut size = smaller(&wanted, &before.plus(&spare));
         if size.memory < wanted.memory && size.memory - before.memory < before.memory / 20 {
             // Available memory fluctuates, and each change is saved.
@@ -258,6 +262,7 @@ impl Host {
         if size == before {
             return false;
         }
+        self.free_for_growth(priority, size.cpu.saturating_sub(before.cpu), ctx);
         self.held.resize(task, size);
         self.save_start(task, ctx);
         if !before.fits(&size) {
@@ -265,46 +270,6 @@ impl Host {
         }
         self.reclaim(ctx);
         true
-    }
-
-    /// Gives the executor a task's size, weight and limits, unless it has them.
-    pub(super) fn apply_size(
-        &mut self,
-        task: TaskId,
-        size: Resources,
-        spec: &JobSpec,
-        ctx: &mut Ctx<'_>,
-    ) {
-        let yields = self.yields(task);
-        let Some(held) = self.held.get_mut(&task) else {
-            return;
-        };
-        let epoch = held.epoch;
-        let meter = held.usage.get_or_insert_default();
-        let weight = match (spec.sizing.target, spec.sizing.cpu) {
-            _ if yields => 0,
-            _ if spec.sizing.is_default() => spec.main_need().cpu,
-            (Some(PerformanceTarget::P95(_)), Some(range)) if !meter.is_busy => {
-                size.cpu.max(range.limit(QUIET_WEIGHT))
-            }
-            _ => size.cpu,
-        };
-        let applied = &mut meter.applied;
-        // No limit is the highest limit.
-        let memory_limit = applied.map_or(spec.memory_limit, |(.., limit)| {
-            Some(limit?.max(spec.memory_limit?))
-        });
-        let next = (size, weight, spec.cpu_limit, memory_limit);
-        if applied.replace(next) != Some(next) {
-            ctx.fx.now.push(Effect::Resize(Resize {
-                task,
-                epoch,
-                size,
-                weight,
-                cpu_limit: spec.cpu_limit,
-                memory_limit,
-            }));
-        }
     }
 
     /// Brings the executor back to the saved sizes after a restart. A crash may have lost a reduction whose capacity another
@@ -329,8 +294,8 @@ impl Host {
                 .map_or(size.memory, |it| it.limit(fitting.memory));
             self.resize(task, size, &spec, ctx);
             // The container runtime may not be available yet, so the first reading repeats the change.
-            if let Some(meter) = self.meter(task) {
-                meter.applied = None;
+            if let Some(held) = self.held.get_mut(&task) {
+                held.applied = None;
             }
         }
     }
@@ -431,6 +396,7 @@ impl Host {
             let mut report = held.usage.get_or_insert_default().report(size, ctx.now);
             (report.index, report.epoch, report.spare) = (task.index, held.epoch, spare);
             report.is_crowded = is_crowded;
+            report.disturbance = self.protection.disturbance(held.demand().class);
             batches
                 .entry((held.owner(), task.job, spec.sizing.changed))
                 .or_default()

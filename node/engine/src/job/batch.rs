@@ -127,7 +127,11 @@ impl Job {
         if self.is_expired() || self.has_failed_enough() {
             return 0;
         }
-        let limits = [self.spec.batch.max_parallel, self.open_demand()];
+        let limits = [
+            self.spec.batch.max_parallel,
+            self.open_demand(),
+            self.sizes.at_once,
+        ];
         let limit = limits.into_iter().flatten().min();
         limit.map_or(u32::MAX, |limit| limit.saturating_sub(self.placed_count()))
     }

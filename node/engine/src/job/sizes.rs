@@ -23,6 +23,8 @@ pub(crate) struct Sizes {
     pub(crate) placements: SortedMap<(u32, Epoch), Resources>,
     /// The growth that waits for the project's quota.
     pub(crate) unfunded: Resources,
+    /// The number of tasks that its deadline needs at a time. `None` is unlimited.
+    pub(crate) at_once: Option<u32>,
 }
 
 impl Job {

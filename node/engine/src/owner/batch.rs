@@ -18,6 +18,8 @@ use crate::text;
 
 /// The end of the description of a wait for `max_parallel`.
 const PARALLEL_LIMIT: &str = "at a time (max_parallel)";
+/// Describes the wait for a later wave.
+const NEXT_WAVE: &str = "another task to finish; the deadline needs no more tasks at a time";
 /// Describes the wait of an expired job.
 const RENEWAL: &str = "a renewal; `keep_alive` has run out, and another owner is unreachable";
 
@@ -42,9 +44,16 @@ impl Owner {
 
     /// This node begins to act for an unfinished job, whose tasks are not queued yet.
     pub(super) fn watch_batch(&mut self, id: JobId, ctx: &Ctx<'_>) {
-        if let Some(job) = self.jobs.get(&id).filter(|it| !it.spec.batch.is_default()) {
+        let Some(job) = self.jobs.get(&id) else {
+            return;
+        };
+        let runs_in_waves = job.spec.runs_in_waves();
+        if runs_in_waves || !job.spec.batch.is_default() {
             self.scheduler.open_backlog(job.queue_key());
             self.watch_keep_alive(id, ctx);
+        }
+        if runs_in_waves {
+            self.plan_first_wave(id, ctx);
         }
     }
 
@@ -133,7 +142,13 @@ fn describe_limit(job: &mut Job, waiting: usize, ctx: &Ctx<'_>) {
             "another task to finish; the job runs at most {} {PARALLEL_LIMIT}",
             text::tasks(most)
         )),
-        None => None,
+        None => {
+            let is_full = job
+                .sizes
+                .at_once
+                .is_some_and(|most| job.placed_count() >= most);
+            is_full.then(|| NEXT_WAVE.to_owned())
+        }
     };
     let known = job.waits.as_ref().map(|(_, known)| known);
     match reason {
@@ -146,7 +161,9 @@ fn describe_limit(job: &mut Job, waiting: usize, ctx: &Ctx<'_>) {
             job.waits = Some((Arc::new(decision), reason));
         }
         None if !has_demand
-            || known.is_some_and(|it| it == RENEWAL || it.ends_with(PARALLEL_LIMIT)) =>
+            || known.is_some_and(|it| {
+                it == RENEWAL || it == NEXT_WAVE || it.ends_with(PARALLEL_LIMIT)
+            }) =>
         {
             job.waits = None;
         }

@@ -16,6 +16,7 @@ mod sizes;
 mod sleep;
 #[cfg(test)]
 mod tests;
+mod waves;
 
 use std::time::Duration;
 

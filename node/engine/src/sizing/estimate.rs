@@ -6,7 +6,7 @@ use std::time::Duration;
 use starling_gossip::Gossip;
 use starling_placement::plan::CachedNode;
 use starling_placement::select::Purpose;
-use starling_placement::sizing::{ScaleUp, cores, millis};
+use starling_placement::sizing::{ScaleUp, cores, millis, seconds_per_wave};
 use starling_placement::{ClassId, Column};
 use starling_wire::observation::column_name;
 use starling_wire::{JobSpec, NodeId, PerformanceTarget};
@@ -98,6 +98,19 @@ fn scale_up(spec: &JobSpec, speed: f64, gossip: &Gossip) -> Option<ScaleUp> {
     ))
 }
 
+/// The seconds that a task of a measured class needs with the job's present size, on its slowest node.
+pub(crate) fn expected_seconds(
+    spec: &JobSpec,
+    gossip: &Gossip,
+    knowledge: &Knowledge,
+) -> Option<f64> {
+    let class = ClassId::of(&spec.class_name());
+    let hosts = possible_hosts(spec, gossip);
+    let speeds = hosts.map(|node| speed_on(class, node.facts.platform, knowledge));
+    let curve = scale_up(spec, speeds.reduce(f64::min)?, gossip)?;
+    Some(curve.seconds(cores(spec.need.cpu.max(1))))
+}
+
 /// The interval of the run time of a task that reserves `size` millicores, on a node with `idle` ones.
 fn run_time(
     spec: &JobSpec,
@@ -144,7 +157,7 @@ pub(crate) fn estimate(
         Some(_) => SizeColumn::Need,
     };
     let known = column.summary(spec, gossip);
-    let memory = SizeColumn::Memory.summary(spec, gossip);
+    let memory = sizing.memory.and(SizeColumn::Memory.summary(spec, gossip));
     let runs = known.or(memory)?.2;
     let curve = scale_up(spec, *speed, gossip);
     let capacity = best.facts.capacity;
@@ -156,10 +169,14 @@ pub(crate) fn estimate(
     let cpu = known.and_then(|(mean, variance, _)| match sizing.cpu_target() {
         None => Some(libm::exp(mean)),
         // It is enough for a large input on a typical node, because shrinking is always possible.
-        Some(PerformanceTarget::Finish(ms)) => Some(curve?.first_size(
-            ms as f64 / 1e3 * typical / speed / libm::exp(libm::sqrt(variance)),
-            sizing.total.is_some() || sizing.file.is_some(),
-        )),
+        Some(PerformanceTarget::Finish(ms)) => {
+            let allowed = ms as f64 / 1e3 * typical / speed / libm::exp(libm::sqrt(variance));
+            let allowed = match spec.runs_in_waves() {
+                true => seconds_per_wave(count, curve?.seconds(cores(largest).min(1.0)), allowed),
+                false => allowed,
+            };
+            Some(curve?.first_size(allowed, sizing.total.is_some() || sizing.file.is_some()))
+        }
         Some(_) => {
             let total = libm::exp(mean) / speed;
             let knee = SizeColumn::Knee.typical(spec, gossip);

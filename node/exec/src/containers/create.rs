@@ -9,8 +9,8 @@ use bollard::models::{
     HostConfigLogConfig, Mount, MountType, MountVolumeOptions, PortBinding, ResourcesUlimits,
 };
 use starling_runner::cgroup::cpu_shares;
-use starling_runner::isolation::BEST_EFFORT_OOM_SCORE;
 use starling_runner::launch::Launch;
+use starling_runner::oom_score;
 use starling_wire::options::Relabel;
 use starling_wire::runtime_options::ulimit;
 use starling_wire::{Container, DeviceRequest, Port, RuntimeOptions, Volume};
@@ -104,9 +104,10 @@ pub(super) fn body(
             .or_else(|| shares(isolation.cpu_request, isolation.is_best_effort, can)),
         cgroup_parent: slices::of(isolation.is_best_effort, can)
             .map(|slice| slices::parent(slice, can)),
-        oom_score_adj: isolation
-            .is_best_effort
-            .then_some(BEST_EFFORT_OOM_SCORE.into()),
+        oom_score_adj: Some(match isolation.is_best_effort {
+            true => oom_score::BEST_EFFORT.into(),
+            false => isolation.oom_score().into(),
+        }),
         ipc_mode: options.ipc.clone(),
         runtime: options.runtime.clone(),
         device_requests: Some(options.device_requests.iter().map(devices).collect()),
@@ -407,7 +408,9 @@ mod tests {
         };
         let mut launch = launch();
         launch.isolation.cpu_request = Some(250);
-        assert_eq!(settings(&launch, ALL_LIMITS), (Some(256), None, None));
+        assert_eq!(settings(&launch, ALL_LIMITS), (Some(256), None, Some(200)));
+        launch.isolation.is_batch = true;
+        assert_eq!(settings(&launch, ALL_LIMITS), (Some(256), None, Some(600)));
         launch.isolation.is_best_effort = true;
         let idle = (Some(256), Some(IDLE_SLICE.to_owned()), Some(1_000));
         assert_eq!(settings(&launch, ALL_LIMITS), idle);

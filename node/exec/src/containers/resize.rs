@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bollard::errors::Error;
 use bollard::models::{ContainerUpdateBody, HostConfig};
-use starling_runner::isolation::BEST_EFFORT_OOM_SCORE;
 use starling_runner::launch::TaskLimits;
+use starling_runner::oom_score;
 use starling_runner::runner::Key;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -70,22 +70,33 @@ async fn update(client: &RuntimeClient, name: &str, limits: TaskLimits) -> Resul
         present.nano_cpus = None;
     }
     let body = body(limits, &present, client.can);
-    if body == ContainerUpdateBody::default() {
-        return Ok(());
+    if body != ContainerUpdateBody::default() {
+        client.docker.update_container(name, body).await?;
     }
-    client.docker.update_container(name, body).await
+    // This comes last, because systemd rewrites the group's files at an update.
+    let pid = container
+        .state
+        .and_then(|state| u32::try_from(state.pid?).ok());
+    if let Some((pid, id)) = pid.zip(container.id) {
+        // The kernel may reclaim memory before the write returns.
+        let throttle = move || limits.throttle.apply_to_container(pid, &id);
+        let _ = starling_spawn::spawn_blocking(throttle).await;
+    }
+    Ok(())
 }
 
 /// The settings that differ from the `present` ones.
 fn body(limits: TaskLimits, present: &HostConfig, can: Capabilities) -> ContainerUpdateBody {
     let mut body = ContainerUpdateBody::default();
-    let is_best_effort = present.oom_score_adj == Some(BEST_EFFORT_OOM_SCORE.into());
+    let is_best_effort = present.oom_score_adj == Some(oom_score::BEST_EFFORT.into());
     let shares = create::shares(Some(limits.cpu_request), is_best_effort, can);
     body.cpu_shares = shares.filter(|_| shares != present.cpu_shares);
     let quota = limits.cpu_limit.map(|millis| create::quota(millis, can));
-    // Such a limit is fixed, and excludes a quota.
-    let is_fixed = present.nano_cpus.is_some_and(|it| it > 0);
-    if can.limit_cpu && !is_fixed && quota != present.cpu_quota.filter(|quota| *quota > 0) {
+    // Such a limit cannot be removed, and excludes a quota.
+    if let Some(nanos) = present.nano_cpus.filter(|nanos| *nanos > 0) {
+        let wanted = quota.map(|quota| quota * 1_000_000_000 / create::CPU_PERIOD);
+        body.nano_cpus = wanted.filter(|wanted| *wanted != nanos);
+    } else if can.limit_cpu && quota != present.cpu_quota.filter(|quota| *quota > 0) {
         body.cpu_quota = quota.or(Some(UNLIMITED));
         body.cpu_period = Some(create::CPU_PERIOD);
     }
@@ -142,7 +153,7 @@ mod tests {
             [512, UNLIMITED, MAX_MEMORY, MAX_MEMORY + 6].map(Some)
         );
         let best_effort = HostConfig {
-            oom_score_adj: Some(BEST_EFFORT_OOM_SCORE.into()),
+            oom_score_adj: Some(oom_score::BEST_EFFORT.into()),
             memory: Some(0),
             ..HostConfig::default()
         };

@@ -237,6 +237,24 @@ pub(crate) async fn a_best_effort_task_has_the_lowest_priority() {
     world.finish().await;
 }
 
+pub(crate) async fn the_kernel_kills_tasks_before_the_runner() {
+    let mut world = World::new().await;
+    let score = |text: String| text.trim().parse::<i32>().unwrap();
+    let of = |pid: u32| score(fs::read_to_string(format!("/proc/{pid}/oom_score_adj")).unwrap());
+    let own = of(std::process::id());
+    // The tasks of another user come from that user's spawner.
+    let other = rustix::process::geteuid().is_root().then_some("nobody");
+    let cases = [None, other].map(|user| [(user, true, 600), (user, false, 200)]);
+    for (index, (user, is_batch, higher)) in (70..).zip(cases.concat()) {
+        let mut launch = world.sh(index, "cat /proc/self/oom_score_adj | cat");
+        (launch.user, launch.isolation.is_batch) = (user.map(str::to_owned), is_batch);
+        assert_eq!(world.run(launch).await, Outcome::Exited(0));
+        assert_eq!(score(world.output(index)), (own.max(0) + higher).min(999));
+    }
+    assert_eq!(of(world.processes().runner_pid().get().unwrap()), own);
+    world.finish().await;
+}
+
 pub(crate) async fn own_cpu_is_measured() {
     let mut world = World::new().await;
     let mut sensor = Sensor::new(world.dir(), world.processes().runner_pid());

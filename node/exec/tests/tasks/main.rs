@@ -69,7 +69,8 @@ const TESTS: &[(&str, Test)] = tests! {
     limits: memory_is_limited_and_oom_kills_are_reported, cpu_is_limited,
         a_limited_task_reports_its_start_failure, own_cpu_is_measured, weights_follow_requests,
         another_user_can_read_its_memory_limit,
-        a_best_effort_task_has_the_lowest_priority, a_task_is_resized_in_place,
+        a_best_effort_task_has_the_lowest_priority, the_kernel_kills_tasks_before_the_runner,
+        a_task_is_resized_in_place,
         usage_is_measured_with_and_without_a_group, a_cpu_limit_is_measured_as_throttling;
 };
 

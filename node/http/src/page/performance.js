@@ -54,7 +54,7 @@ function figures(view) {
     ["Requests", requests && `${number(requests.per_second)}/s, median ${latency(requests.p50_ms)}, p95 ${latency(requests.p95_ms)}`],
     ["Slowed by", classes(view.slowed_by)],
     ["Slows", classes(view.slows)],
-    ["CPU weight lowered on", [...new Set(tasks.filter((task) => task.yields).map((task) => task.node.name))].join(", ")],
+    ["Guard", [...new Set(tasks.flatMap((task) => task.guard?.map((note) => `on ${task.node.name}, ${note}`) ?? []))].slice(0, LISTED).join("; ")],
     ["Reserved now", view.decisions.length && tasks.length && `${size(tasks.map((task) => task.reserved))} by ${count(tasks.length, "task")}`],
     ["Suggested reservation", !target?.kind && view.suggested && `${size([view.suggested])} per task`],
   ].filter(([, value]) => value);

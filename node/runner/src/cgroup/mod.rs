@@ -10,6 +10,7 @@
 mod hierarchy;
 mod projects;
 mod systemd;
+mod throttle;
 mod v1;
 mod v2;
 
@@ -29,6 +30,7 @@ pub use projects::{
 };
 pub use systemd::has_systemd;
 pub(crate) use systemd::{in_scope, is_replaceable};
+pub use throttle::Throttle;
 
 use crate::launch::TaskLimits;
 use crate::procfs;
@@ -51,6 +53,8 @@ pub(crate) struct Limiter {
     cpu: Result<Controller, String>,
     memory: Result<Controller, String>,
     pids: Result<Controller, String>,
+    /// The parent group for disk limits, if they have their own hierarchy. It is created when a task needs it.
+    blkio: Option<PathBuf>,
 }
 
 /// The resource limits of a task. `None` means unlimited.
@@ -165,6 +169,7 @@ impl Limiter {
             cpu,
             memory: find("memory"),
             pids: find("pids"),
+            blkio: hierarchies.v1(throttle::BLKIO).map(|it| it.own.join(&base)),
         }
     }
 
@@ -238,11 +243,27 @@ impl Limiter {
         (group, warnings)
     }
 
+    /// Sets or removes the temporary limits of a task. Returns whether it has got a further group to join.
+    pub(crate) fn throttle(&self, group: &mut TaskGroup, throttle: Throttle) -> bool {
+        if std::mem::replace(&mut group.throttle, throttle) == throttle {
+            return false;
+        }
+        let groups = group.dirs.len();
+        if let Some(base) = self.blkio.as_ref().filter(|_| throttle.disk.is_some())
+            && hierarchy::create_group(base).is_ok()
+        {
+            let _ = group.add(&Controller::V1(base.clone()), |_| Ok(()));
+        }
+        group.dirs.iter().for_each(|dir| throttle.apply(dir));
+        group.dirs.len() > groups
+    }
+
     fn bases(&self) -> impl Iterator<Item = &Path> {
         [&self.cpu, &self.memory, &self.pids]
             .into_iter()
             .flatten()
             .map(Controller::base)
+            .chain(self.blkio.as_deref())
     }
 
     /// Removes the parent groups of this runner's task groups.
@@ -379,6 +400,7 @@ pub(crate) struct TaskGroup {
     cpu_limit: Option<u32>,
     /// The memory controller and the limit in bytes, if the task has a limit.
     memory: Option<(Controller, u64)>,
+    throttle: Throttle,
 }
 
 impl TaskGroup {
@@ -532,6 +554,7 @@ mod tests {
                 cpu: Ok(controller),
                 memory: Err(String::new()),
                 pids: Err(String::new()),
+                blkio: None,
             };
             let weights = [1, 250, u32::MAX].map(|millis| {
                 let limits = Limits {
@@ -575,6 +598,7 @@ mod tests {
                 cpu: Ok(controller.clone()),
                 memory: Ok(controller),
                 pids: Err(String::new()),
+                blkio: None,
             };
             let first = Limits {
                 weight: Some(100),
@@ -598,6 +622,7 @@ mod tests {
             cpu: Err("a".into()),
             memory: Err("b".into()),
             pids: Err("c".into()),
+            blkio: None,
         };
         let all = Limits {
             cpu: Some(1),

@@ -32,6 +32,7 @@ impl Limiter {
             memory: Ok(below("memory", &self.memory)?),
             pids: Ok(below("pids", &self.pids)?),
             cpu: below("cpu", &self.cpu),
+            blkio: self.blkio.clone(),
         })
     }
 }
@@ -161,6 +162,7 @@ mod tests {
         fs::write(group.join("cgroup.controllers"), "memory").unwrap();
         let controller = Ok(Controller::V2(base.path().to_owned()));
         let mut limiter = Limiter {
+            blkio: None,
             cpu: controller.clone(),
             memory: controller.clone(),
             pids: controller,

@@ -20,7 +20,7 @@ const UNLIMITED: &str = "max";
 const SUBTREE_CONTROL: &str = "cgroup.subtree_control";
 /// The controllers that Starling uses. `memory` must come first: a group with processes rejects it, and can no longer
 /// enable it once `cpu` is enabled.
-const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
+const CONTROLLERS: [&str; 4] = ["memory", "cpu", "pids", "io"];
 /// The files that a user must own for a group to be delegated (`cgroups(7)`).
 const DELEGATED: [&str; 4] = ["", MEMBERS, SUBTREE_CONTROL, "cgroup.threads"];
 

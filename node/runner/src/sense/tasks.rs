@@ -19,7 +19,7 @@ use super::trees::{Processes, ticks_of};
 use crate::clock;
 use crate::runner::Key;
 use crate::task_pids::TaskPids;
-use crate::{isolation, procfs};
+use crate::{oom_score, procfs};
 
 /// Maximum number of threads inspected per sample.
 const MAX_THREADS: usize = 4096;
@@ -298,7 +298,7 @@ impl Meter {
             ran: 0,
             throttled: Default::default(),
             group: None,
-            is_best_effort: isolation::is_best_effort(first),
+            is_best_effort: oom_score::is_best_effort(first),
             processes: Vec::new(),
             samples: 0,
             input: InputFile::default(),

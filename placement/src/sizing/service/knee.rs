@@ -2,6 +2,7 @@
 //! requests overlap and are slow although the tasks have idle cores.
 
 use super::{Activity, Goal, IDLE, MIN_REQUESTS, PERIOD, SATURATED, ServiceController, Window};
+use crate::guard::Disturbance;
 
 /// Use above the knee raises it by a tenth of the difference, and by half if it is this many times the knee.
 const FAR_ABOVE: f64 = 1.4;
@@ -42,6 +43,7 @@ impl ServiceController {
     pub(super) fn try_knee(&mut self, window: &Window) -> bool {
         let may_help = self.can_add_tasks
             && window.has_overlap
+            && !window.is_disturbed
             && window.done > 0.0
             && matches!(self.goal, Goal::Latency(_));
         if may_help {
@@ -76,6 +78,13 @@ impl ServiceController {
     pub(super) fn find_knee(&mut self, tasks: &[(u32, Activity)], is_below_rate: bool) {
         let mut before = std::mem::take(&mut self.recent);
         for (index, task) in tasks {
+            // A task that waits for a neighbour, as for its writes, looks like one with too few workers.
+            if task.disturbance == Disturbance::Proved {
+                self.tuning.knee = self.proven.knee;
+            }
+            if task.disturbance != Disturbance::Unknown {
+                continue;
+            }
             let mut periods = before.remove(index).unwrap_or_default();
             periods.push_back(*task);
             if periods.len() > 3 {

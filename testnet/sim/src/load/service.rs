@@ -31,6 +31,8 @@ pub struct App {
     pub hold: f64,
     /// Whether every response is a server error.
     pub is_broken: bool,
+    /// The seconds that each [`Minute`] of the record covers.
+    pub recorded_seconds: f64,
 }
 
 impl App {
@@ -44,6 +46,7 @@ impl App {
             slow_after,
             hold: 5.0,
             is_broken: false,
+            recorded_seconds: 60.0,
         }
     }
 }
@@ -69,6 +72,8 @@ impl Minute {
 #[derive(Clone, Copy, Debug)]
 struct Request {
     arrived: f64,
+    /// The position of its minute in the record.
+    minute: usize,
     /// The time at which the proxy forwarded it.
     sent: f64,
     /// The work that is left.
@@ -80,9 +85,8 @@ struct Request {
 
 impl Request {
     fn minute(self, minutes: &mut Vec<Minute>) -> &mut Minute {
-        let minute = (self.arrived / 60.0) as usize;
-        minutes.resize(minutes.len().max(minute + 1), Minute::default());
-        &mut minutes[minute]
+        minutes.resize(minutes.len().max(self.minute + 1), Minute::default());
+        &mut minutes[self.minute]
     }
 
     fn fail(self, minutes: &mut Vec<Minute>) {
@@ -99,6 +103,8 @@ struct Replica {
     key: usize,
     cores: f64,
     speed: f64,
+    /// The time for which each request also waits for the machine's disk.
+    disk_wait: f64,
     /// One bit for each ingress that sends requests to it.
     reached_by: u64,
     /// Whether every response is a server error, regardless of the [`App`].
@@ -157,7 +163,7 @@ impl Replica {
             }
             self.now += step;
             if let Some(request) = computed.and_then(|at| self.queue.remove(at)) {
-                let end = self.now + app.wait;
+                let end = self.now + app.wait + self.disk_wait;
                 let at = self.waiting.partition_point(|(other, _)| *other <= end);
                 self.waiting.insert(at, (end, request));
             } else if answer > to {
@@ -247,6 +253,7 @@ impl Service {
             key,
             cores,
             speed,
+            disk_wait: 0.0,
             reached_by,
             is_broken: false,
             is_rejecting: false,
@@ -256,6 +263,12 @@ impl Service {
             cpu: 0.0,
             traffic: Vec::new(),
         });
+    }
+
+    pub(crate) fn set_disk_wait(&mut self, key: usize, seconds: f64) {
+        if let Some(replica) = self.replica_mut(key) {
+            replica.disk_wait = seconds;
+        }
     }
 
     /// Makes a replica answer with client errors if `status` starts with 4, and otherwise with server errors.
@@ -336,6 +349,7 @@ impl Service {
             .get((choice * self.ingresses.len() as f64) as usize);
         let request = Request {
             arrived: self.now,
+            minute: (self.now / self.app.recorded_seconds) as usize,
             sent: self.now,
             work,
             ingress: ingress.copied().unwrap_or(0),

@@ -57,6 +57,7 @@ impl World {
                     }
                 }
                 Effect::Resize(resize) => self.resize(at, resize),
+                Effect::Freeze { tasks, duration } => self.freeze(at, &tasks, duration),
                 Effect::Lease { task, epoch, until } => self.lease(at, task, epoch, until),
                 Effect::StopTask {
                     task,

@@ -14,6 +14,7 @@ use starling_wire::local_data::{LocalData, LocalKind};
 use starling_wire::{Epoch, JobSpec, NodeId, Outcome, TaskId, Time};
 
 pub use self::durations::Durations;
+use super::guard::Treatment;
 
 /// A variable in a job's environment. With the value N, every Nth task ignores the request to stop, and runs until its
 /// grace period ends. Other tasks stop within 5 ms.
@@ -38,6 +39,9 @@ pub struct Runs {
     pub size: Resources,
     /// Its hard CPU limit in millicores.
     pub(super) cpu_limit: Option<u32>,
+    pub(super) treatment: Treatment,
+    /// The working set of its workload, in bytes.
+    pub(super) memory: u64,
     /// The index of its workload, which then decides its speed.
     pub(super) load: Option<usize>,
     /// Expected exit time at the current rate.

@@ -14,6 +14,7 @@ use starling_wire::sizing::PerformanceTarget;
 use starling_wire::{Epoch, JobSpec, NodeId, TaskId, Time};
 
 use super::execute::{Runs, seconds};
+use super::guard::StaleLimits;
 use super::machine::Machine;
 use super::oracle::with_error;
 use super::queue::Action;
@@ -37,14 +38,18 @@ pub(super) struct Loads {
     pub(super) hosts: Vec<Host>,
     /// The placements that were out of service at the last measurement, each with the machine of its acting owner.
     withdrawn: SortedMap<(TaskId, Epoch), u32>,
+    pub(super) stale_limits: StaleLimits,
 }
 
 #[derive(Clone, Copy)]
 pub(super) struct Host {
     /// The speed factor from interference.
     speed: f64,
-    /// The share of their requests that best-effort tasks get.
+    /// The share of their requests that best-effort tasks get, and batch tasks with a lowered weight.
     leftover: f64,
+    batch_leftover: f64,
+    /// The seconds that writers add to each request.
+    disk_wait: f64,
     /// Whether the driver reports no usage and no traffic.
     pub(super) is_silent: bool,
     /// Whether a noisy task has its weight.
@@ -76,8 +81,6 @@ pub(super) struct Instance {
     /// The cores that it reserves and those that it may use.
     reserved: f64,
     cores: f64,
-    /// Its CPU weight in millicores, once it has been resized.
-    weight: Option<u32>,
     /// The speed of a core, and the factor in it that belongs to this placement.
     speed: f64,
     luck: f64,
@@ -108,7 +111,6 @@ impl Instance {
             key,
             reserved: 0.0,
             cores: 0.0,
-            weight: None,
             speed: 0.0,
             luck: 1.0,
             reached_by: 0,
@@ -133,25 +135,43 @@ impl Machine {
             .filter(|runs| runs.epoch == epoch && runs.ended.is_none())
     }
 
-    /// The cores that a task may use now.
-    fn cores_of(&self, runs: &Runs, weight: u32, can_burst: bool, host: Host) -> f64 {
+    /// The cores that a task may use now, apart from its limits.
+    fn cores_of(&self, runs: &Runs, can_burst: bool, host: Host) -> f64 {
         let mut millis = runs.size.cpu;
         if runs.spec.priority() == Priority::BestEffort {
             return host.leftover * f64::from(millis) / 1e3;
         }
+        let capacity = self.fixed.capacity.cpu;
         if can_burst {
             let running = self.tasks.values().filter(|runs| runs.ended.is_none());
+            let rivals = running.filter(|other| runs.yields() || !other.yields());
             let (count, reserved) =
-                running.fold((0, 0), |(count, sum), it| (count + 1, sum + it.size.cpu));
-            millis += self.fixed.capacity.cpu.saturating_sub(reserved) / count;
+                rivals.fold((0, 0), |(count, sum), it| (count + 1, sum + it.size.cpu));
+            millis += capacity.saturating_sub(reserved) / count;
         }
-        if weight > runs.size.cpu {
+        if let Some(weight) = runs.treatment.weight.filter(|it| *it > runs.size.cpu) {
             // The share of a machine whose other capacity is reserved and in use.
-            let capacity = self.fixed.capacity.cpu;
             millis =
                 millis.max(capacity * weight / (capacity.saturating_sub(runs.size.cpu) + weight));
         }
-        f64::from(millis.min(runs.cpu_limit.unwrap_or(u32::MAX))) / 1e3
+        let share = if runs.yields() {
+            host.batch_leftover
+        } else {
+            1.0
+        };
+        share * f64::from(millis) / 1e3
+    }
+}
+
+/// The most cores that a task can use within its limits.
+fn limit_of(runs: &Runs, workload: &Workload, now: Time) -> f64 {
+    let by_cpu = f64::from(runs.cpu_limit.unwrap_or(u32::MAX)) / 1e3;
+    match (&workload.kind, runs.treatment.disk_limit) {
+        _ if now < runs.treatment.frozen_until => 0.0,
+        (Kind::Compute(program), Some(bytes)) if workload.disk_wait > 0.0 => {
+            by_cpu.min(program.max_cores() * bytes as f64 / workload.io_rate as f64)
+        }
+        _ => by_cpu,
     }
 }
 
@@ -239,6 +259,8 @@ impl World {
         let host = Host {
             speed: 1.0,
             leftover: 1.0,
+            batch_leftover: 1.0,
+            disk_wait: 0.0,
             is_silent: false,
             is_noisy: false,
         };
@@ -381,15 +403,14 @@ impl World {
         };
         let before = std::mem::replace(&mut runs.size, resize.size);
         runs.cpu_limit = resize.cpu_limit;
+        runs.treatment.weight = Some(resize.weight);
+        let own_limit = runs.spec.cpu_limit.unwrap_or(u32::MAX);
+        runs.treatment.is_limited =
+            resize.weight == 0 && resize.cpu_limit.is_some_and(|limit| limit < own_limit);
+        runs.treatment.disk_limit = resize.disk_limit;
         let load = runs.load;
         self.audit_growth(at, resize.task, before);
         if let Some(index) = load {
-            let mut instances = self.loads.list[index].instances.iter_mut();
-            if let Some(instance) =
-                instances.find(|it| it.placement == (at, resize.task, resize.epoch))
-            {
-                instance.weight = Some(resize.weight);
-            }
             self.run_load(index);
         }
     }
@@ -438,12 +459,8 @@ impl World {
             .rate(runs.class, machine.platform, others.map(|(_, it)| it.class));
         instance.speed = speed * host.speed * instance.luck;
         instance.reserved = f64::from(runs.size.cpu) / 1e3;
-        instance.cores = machine.cores_of(
-            runs,
-            instance.weight.unwrap_or(0),
-            load.workload.can_burst,
-            host,
-        );
+        let cores = machine.cores_of(runs, load.workload.can_burst, host);
+        instance.cores = cores.min(limit_of(runs, &load.workload, self.now));
         instance.reached_by = 0;
         match &load.workload.kind {
             Kind::Compute(_) if runs.is_stopping() => instance.cores = 0.0,
@@ -484,6 +501,7 @@ impl World {
                     instance.speed,
                     instance.reached_by & !avoided_by,
                 );
+                load.service.set_disk_wait(instance.key, host.disk_wait);
                 if let Some(status) = runs.spec.env.get(super::BROKEN) {
                     load.service.break_replica(instance.key, status);
                 }

@@ -62,10 +62,13 @@ pub(super) fn read(machine: &mut Machine, truth: &Truth) -> Option<HostSample> {
 /// The true state of a machine. Each running task uses the CPU that it reserved, and causes its class's pressure.
 fn sample(machine: &Machine, truth: &Truth) -> HostSample {
     let own = machine.status().map_or(0, |status| status.reserved.cpu);
+    let running = machine.tasks.values().filter(|runs| runs.ended.is_none());
+    let unreserved = running.filter(|runs| runs.size.memory == 0);
+    let unreserved: u64 = unreserved.map(|runs| runs.memory).sum();
     HostSample {
         cpu_used: own.saturating_add(machine.foreign_cpu),
         own_cpu_used: own,
-        memory_available: machine.fixed.capacity.memory,
+        memory_available: machine.fixed.capacity.memory.saturating_sub(unreserved),
         disk_free: machine.fixed.capacity.disk,
         pressure: truth.pressure(machine.platform, machine.running()).into(),
         clock_ahead: machine.clock_set,

@@ -1,6 +1,7 @@
 //! The invariants of sharing, checked against the processes that really run:
 //!
 //! 1. The requests of a machine's tasks above `best-effort` fit its capacity, and no item is assigned beyond its whole.
+//!    Where the CPU use of tasks is measured, batch tasks may also borrow the CPU of services.
 //! 2. Preemption never fails a task. (The engine asserts that freed capacity goes to the claimant.)
 //! 3. A preemption for fairness leaves the victim's project at or above the claimant's share.
 //! 4. No task starts or grows beyond its project's quota, unless the cluster has recently had a fault.
@@ -20,6 +21,7 @@ use starling_wire::{JobId, JobSpec, Message, Outcome, Restart, TaskId, Time, dec
 use super::execute::Runs;
 use super::machine::Machine;
 use super::world::World;
+use crate::truth::Contention;
 
 /// Time after a fault in which a quota may be exceeded.
 const FAULT_EFFECT: Duration = Duration::from_secs(60);
@@ -119,12 +121,19 @@ impl World {
         self.audit.preempted.contains(&task)
     }
 
+    fn measures_cpu(&self) -> bool {
+        !self.loads.list.is_empty() || matches!(self.truth.contention, Contention::Shared { .. })
+    }
+
     fn overcommitment(&self, at: u32) -> Option<String> {
         let machine = self.machines.at(at);
         let (mut requests, mut assigned) = (Resources::default(), SortedMap::new());
         for (task, Runs { spec, size, .. }) in accounted(machine) {
             if is_guaranteed(spec) {
                 requests = requests.plus(size);
+            }
+            if spec.priority() == Priority::Batch && self.measures_cpu() {
+                requests.cpu -= size.cpu;
             }
             for (resource, amount) in &spec.sharing.resources {
                 let ids = spec

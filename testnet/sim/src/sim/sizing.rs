@@ -1,8 +1,8 @@
 //! The invariants of sizing, checked against the real sizes and requests of tasks and the commands of users:
 //!
 //! 1. A task grows only within its machine's capacity and its project's quota.
-//! 2. Count and size stay in the user's ranges, and a pinned count wins. Limits are the user's, and no task is restarted
-//!    to resize it.
+//! 2. Count and size stay in the user's ranges, and a pinned count wins. Limits are the user's or the guard's, and no task
+//!    is restarted to resize it.
 //! 3. Missing data is not zero load: a service neither loses tasks nor sleeps while a task or an ingress is silent.
 //! 4. An outdated request resizes nothing, a host knows the real size of its tasks, and no request is counted twice.
 //! 5. Under constant load the count settles. Jobs without sizing settings or stages cause no sizing messages but the
@@ -20,6 +20,7 @@ use starling_wire::jobs::JobMessage;
 use starling_wire::sizing::{Bounds, SizingMessage, UsageReport};
 use starling_wire::{JobId, JobSpec, Message, Sizing, TaskId, Time, decode_frame};
 
+use super::guard::may_limit;
 use super::loads::Placement;
 use super::world::World;
 
@@ -329,18 +330,19 @@ impl World {
             return;
         };
         let spec = &runs.spec;
+        let is_allowed = |limit| limit == cpu_limit || may_limit(runs, resize, limit);
         let is_cpu_limit = self
             .specified(spec)
-            .any(|it| it.cpu.map_or(spec.cpu_limit, |range| range.max) == cpu_limit);
+            .any(|it| is_allowed(it.cpu.map_or(spec.cpu_limit, |range| range.max)));
         let is_memory_limit = self
             .specified(spec)
             .any(|it| it.memory.map_or(spec.memory_limit, |range| range.max) == memory_limit);
         let problem = if spec.sizing.is_default() {
-            // Only the weight of a noisy batch task may change.
-            let is_kept = (size, cpu_limit, memory_limit)
-                == (runs.size, spec.cpu_limit, spec.memory_limit)
-                && [0, size.cpu].contains(&resize.weight);
-            (!is_kept || spec.priority() != Priority::Batch)
+            // Only the guard changes it.
+            let is_kept = (size, memory_limit) == (runs.size, spec.memory_limit)
+                && is_allowed(spec.cpu_limit)
+                && resize.weight <= size.cpu;
+            (!is_kept || spec.priority() > Priority::Batch)
                 .then(|| "it has no sizing settings".to_owned())
         } else if !is_cpu_limit || !is_memory_limit {
             Some(format!(

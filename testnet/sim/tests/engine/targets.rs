@@ -3,6 +3,7 @@
 mod backlog;
 mod deadlines;
 mod faults;
+mod guard;
 mod invariants;
 mod ordinary;
 mod services;

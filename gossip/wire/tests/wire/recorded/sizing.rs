@@ -50,6 +50,7 @@ pub(crate) fn messages() -> Vec<(&'static str, JobMessage)> {
         cpu_ms: 1_500,
         io_bytes: 0,
         is_crowded: false,
+        disturbance: Default::default(),
         progress: 4_000,
         counts,
         latencies: latencies.clone(),

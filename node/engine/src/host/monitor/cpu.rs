@@ -81,31 +81,37 @@ impl CpuTime {
     }
 }
 
-/// Number of minutes over which a task's peak is taken.
-const PEAK_MINUTES: usize = 5;
+/// A task is expected to use its whole request until it has been measured for this time.
+const FIRST_READINGS: Duration = Duration::from_secs(3);
+/// The time for which a demand must last before tasks that borrow are evicted for it.
+const LASTING: Duration = Duration::from_secs(60);
 
-/// A task's highest CPU demand in each of the last minutes, in millicores.
+/// A task's recent CPU demand, in millicores.
 #[derive(Clone, Copy, Debug, Default)]
-struct Peaks {
-    /// The current minute is first.
-    minutes: [u32; PEAK_MINUTES + 1],
+struct RecentDemand {
+    /// The last readings, newest first.
+    last: [u32; 3],
+    /// The lowest reading in the current span of [`LASTING`], and in the one before.
+    lowest: [Option<u32>; 2],
     measured: Duration,
 }
 
-impl Peaks {
+impl RecentDemand {
     fn add(&mut self, span: Duration, millis: u32) {
-        let minute = self.measured.as_secs() / 60;
-        self.measured += span;
-        for _ in (minute..self.measured.as_secs() / 60).take(self.minutes.len()) {
-            self.minutes.rotate_right(1);
-            self.minutes[0] = millis;
+        let spans = |time: Duration| time.as_secs() / LASTING.as_secs();
+        if spans(self.measured + span) > spans(self.measured) {
+            self.lowest = [None, self.lowest[0]];
         }
-        self.minutes[0] = self.minutes[0].max(millis);
+        self.measured += span;
+        self.lowest[0] = Some(self.lowest[0].map_or(millis, |lowest| lowest.min(millis)));
+        self.last.rotate_right(1);
+        self.last[0] = millis;
     }
 
-    fn get(&self) -> Option<u32> {
-        let is_complete = self.measured.as_secs() >= 60 * PEAK_MINUTES as u64;
-        self.minutes.into_iter().max().filter(|_| is_complete)
+    /// The lowest reading of the last one to two spans, once the task has been measured for `least`.
+    fn lowest(&self, least: Duration) -> Option<u32> {
+        let lowest = self.lowest.into_iter().flatten().min();
+        lowest.filter(|_| self.measured >= least)
     }
 }
 
@@ -137,12 +143,12 @@ impl Throttling {
 pub(in crate::host) struct CpuMeter {
     pub(super) total: CpuTime,
     /// The difference between the last two readings, until it is evaluated.
-    pub(super) step: CpuTime,
+    step: CpuTime,
     /// Recent measurements, smoothed in the same way as load.
     pub(in crate::host) recent: Option<CpuShare>,
     /// The reading at the end of the last span, and the number of spans.
     counted: (CpuTime, usize),
-    peaks: Peaks,
+    demand: RecentDemand,
     pub(super) throttling: Throttling,
 }
 
@@ -164,7 +170,7 @@ impl CpuMeter {
         (self.total, self.throttling.over) = (total, total.over);
         if let Some(now) = step.share() {
             #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-            self.peaks.add(step.over, (1e3 * now.threads) as u32);
+            self.demand.add(step.over, (1e3 * now.threads) as u32);
             let mean = |a: f64, b: f64| f64::midpoint(a, b);
             self.recent = Some(self.recent.map_or(now, |recent| CpuShare {
                 slowdown: mean(recent.slowdown, now.slowdown),
@@ -180,12 +186,31 @@ impl CpuMeter {
         span.share().map(|share| share.threads)
     }
 
-    /// The part of its `request` that the task is expected to use: all of it for five minutes, then 1.2 times its recent
-    /// peak (Verma et al., EuroSys 2015, section 5.5).
+    /// The difference between the last two readings, once.
+    pub(in crate::host) fn take_step(&mut self) -> CpuTime {
+        std::mem::take(&mut self.step)
+    }
+
+    /// The part of its `request` that the task is expected to use: the mean of its last readings. It needs no margin,
+    /// because the tasks that use the rest have a lower weight.
     pub(in crate::host) fn estimate(&self, request: u32) -> u32 {
-        self.peaks
-            .get()
-            .map_or(request, |peak| request.min(peak.saturating_add(peak / 5)))
+        let RecentDemand { last, measured, .. } = self.demand;
+        let mean = last.into_iter().map(u64::from).sum::<u64>() / last.len() as u64;
+        let mean = u32::try_from(mean)
+            .ok()
+            .filter(|_| measured >= FIRST_READINGS);
+        mean.map_or(request, |mean| mean.min(request))
+    }
+
+    /// The part of its `request` that the task has used in every recent reading. It is all of it for a new task.
+    pub(in crate::host) fn lowest(&self, request: u32) -> u32 {
+        let lowest = self.demand.lowest(FIRST_READINGS);
+        lowest.map_or(request, |lowest| lowest.min(request))
+    }
+
+    /// Like [`Self::lowest`], but nothing for a task that is younger than [`LASTING`].
+    pub(in crate::host) fn lasting(&self, request: u32) -> u32 {
+        self.demand.lowest(LASTING).unwrap_or(0).min(request)
     }
 
     /// The measurement for a completed span.
@@ -264,19 +289,29 @@ mod tests {
     }
 
     #[test]
-    fn the_estimate_falls_after_five_minutes_and_follows_a_peak_at_once() {
+    fn the_estimate_follows_the_demand_within_seconds_and_only_a_lasting_one_evicts() {
         let (mut meter, mut wanted) = (CpuMeter::default(), 0);
-        let estimates: Vec<u32> = (1..=800)
+        let estimates: Vec<[u32; 3]> = (1..=300)
             .map(|second| {
-                wanted += if second == 400 { 2_000 } else { 125 };
+                wanted += if (100..250).contains(&second) {
+                    750
+                } else {
+                    125
+                };
                 meter.take(time(second * 1_000, 0, wanted));
-                meter.estimate(1_000)
+                [CpuMeter::estimate, CpuMeter::lowest, CpuMeter::lasting]
+                    .map(|it| it(&meter, 1_000))
             })
             .collect();
-        assert_eq!(
-            [298, 299, 398, 399, 698, 799].map(|at| estimates[at]),
-            [1_000, 150, 150, 1_000, 1_000, 150]
-        );
+        for (second, expected) in [
+            (2, [1_000, 1_000, 0]),
+            (3, [125, 125, 0]),
+            (100, [333, 125, 125]),
+            (180, [750, 750, 750]),
+            (252, [125, 125, 125]),
+        ] {
+            assert_eq!(estimates[second - 1], expected, "at {second} s");
+        }
     }
 
     #[test]

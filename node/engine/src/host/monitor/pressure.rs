@@ -47,7 +47,7 @@ pub(crate) enum Measured {
     Exerted(Excess),
     /// A task ran out of memory just after it met tasks of these classes, or just after it started alone.
     Failed(Vec<ClassId>),
-    /// The task made a service of this class wait for a CPU, which slowed it by this factor.
+    /// The task slowed a service of this class by this factor.
     Stalled(String, f64),
     /// A task's own resource use, which is independent of other tasks.
     Used {

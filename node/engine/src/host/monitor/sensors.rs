@@ -33,7 +33,7 @@ impl Monitor {
         self.sample = Some(sample);
     }
 
-    /// Records that the machine's CPU is throttled.
+    /// Records that the machine's CPU is throttled, or that the guard limits tasks.
     pub(in crate::host) const fn note_throttled(&mut self, now: Time) {
         self.pressure.throttled_at = Some(now);
     }

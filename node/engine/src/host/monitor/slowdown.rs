@@ -287,7 +287,7 @@ impl Host {
 }
 
 /// The learned profiles, if the placement policy uses them.
-pub(super) fn learned_profiles<'a>(ctx: &Ctx<'a>) -> Option<&'a Learned> {
+pub(in crate::host) fn learned_profiles<'a>(ctx: &Ctx<'a>) -> Option<&'a Learned> {
     let policy = &ctx.config.policy;
     ctx.knowledge
         .own()

@@ -40,6 +40,7 @@ impl Host {
         }
         self.update_holds(ctx);
         self.feed_starved(ctx);
+        self.repay_loans(ctx);
         // Otherwise offers go first, so that the load in the reports does not show the same capacity as free.
         if self.scheduler.take_freed() {
             self.offer_capacity(ctx);

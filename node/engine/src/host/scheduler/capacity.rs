@@ -58,20 +58,51 @@ impl Host {
         items
     }
 
-    /// The capacity for a task without a hold. `owner` may also use the capacity that was offered to it.
+    /// The capacity that a task without a hold can reserve. `owner` may also use the capacity that was offered to it.
     pub(super) fn capacity_for(
         &self,
         owner: Option<NodeId>,
         priority: Priority,
         ctx: &Ctx<'_>,
     ) -> Capacity {
-        let mut capacity = after(
-            self.scheduler.holds.barring(priority, true),
-            self.unassigned(ctx),
-        );
+        let mut capacity = self.capacity_with(0, owner, priority, ctx);
+        if priority == Priority::Batch && self.held.borrowed_cpu() > 0 {
+            // Tasks that borrow more than is idle are using the free CPU.
+            let lent = self.offerable(owner, priority, ctx).resources.cpu;
+            capacity.resources.cpu = capacity.resources.cpu.min(lent);
+        }
+        capacity
+    }
+
+    /// The same, with the CPU that a batch task can borrow. That is given out only by offers, so no load includes it.
+    pub(super) fn offerable(
+        &self,
+        owner: Option<NodeId>,
+        priority: Priority,
+        ctx: &Ctx<'_>,
+    ) -> Capacity {
+        if priority != Priority::Batch {
+            return self.capacity_with(0, owner, priority, ctx);
+        }
+        let mut capacity = self.capacity_with(self.idle_in_services(ctx), owner, priority, ctx);
+        let cpu = &mut capacity.resources.cpu;
+        *cpu = cpu.saturating_sub(self.held.borrowed_cpu());
+        capacity
+    }
+
+    /// The capacity that holds and offers leave of the unassigned one and of `more` millicores.
+    pub(super) fn capacity_with(
+        &self,
+        more: u32,
+        owner: Option<NodeId>,
+        priority: Priority,
+        ctx: &Ctx<'_>,
+    ) -> Capacity {
+        let mut unassigned = self.unassigned(ctx);
+        unassigned.resources.cpu = unassigned.resources.cpu.saturating_add(more);
+        let mut capacity = after(self.scheduler.holds.barring(priority, true), unassigned);
         if priority == Priority::BestEffort {
-            let idle = self.reclaimable(ctx).minus(&self.held.best_effort());
-            capacity.resources = self.monitor.limit_free(idle);
+            capacity.resources = self.idle_for_best_effort(ctx);
         }
         self.scheduler
             .offers
@@ -85,24 +116,11 @@ impl Host {
         priority: Priority,
         ctx: &Ctx<'_>,
     ) -> Resources {
-        match self.scheduler.is_contested(priority) {
-            true => Resources::default(),
-            false => self.capacity_for(None, priority, ctx).resources,
+        match self.cpu_below(priority, ctx) {
+            _ if self.scheduler.is_contested(priority) => Resources::default(),
+            0 => self.capacity_for(None, priority, ctx).resources,
+            below => self.capacity_with(below, None, priority, ctx).resources,
         }
-    }
-
-    /// The resources that all best-effort tasks together may request: those that are unreserved, and reserved CPU that
-    /// is expected to stay idle.
-    pub(super) fn reclaimable(&self, ctx: &Ctx<'_>) -> Resources {
-        let expected = self
-            .held
-            .open()
-            .map(|(_, held)| held.cpu.estimate(held.reserves().cpu));
-        let cpu = expected.fold(0, u32::saturating_add);
-        ctx.gossip.my_fixed().capacity.minus(&Resources {
-            cpu,
-            ..self.held.reserved()
-        })
     }
 
     /// The items for a task that restarts without its owner. `None` if the task does not fit.

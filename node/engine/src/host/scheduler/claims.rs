@@ -246,7 +246,7 @@ impl Host {
                 let terms = &claim.demand.terms;
                 let free = match self.scheduler.offers.covers(&claim.owner, terms) {
                     _ if is_gang => Capacity::default(),
-                    true => self.capacity_for(Some(claim.owner), terms.priority, ctx),
+                    true => self.offerable(Some(claim.owner), terms.priority, ctx),
                     false => self.open_capacity(claim.owner, terms.priority, ctx),
                 };
                 Admitted { free, hold: None }
@@ -318,10 +318,20 @@ impl Host {
         let note = codec::encode(&row);
         let is_leased = self.is_leased(task.job);
         let stage = first_stage(spec, is_leased);
+        let borrows_cpu = admitted.hold.is_none()
+            && spec.priority() == Priority::Batch
+            && spec.need.cpu
+                > self
+                    .capacity_with(0, Some(owner), Priority::Batch, ctx)
+                    .resources
+                    .cpu;
         self.hold(
             task,
             Allocation::new(row, spec.max_slowdown, stage, ctx.now),
         );
+        if borrows_cpu {
+            self.held.set_borrows_cpu(task, true);
+        }
         let spec = match admitted.hold {
             Some(at) => self.use_hold(at, spec),
             None => {

@@ -11,6 +11,7 @@ use starling_wire::{JobSpec, Load, NodeId, Port};
 use crate::context::Ctx;
 use crate::demand::{Demand, sends_terms, terms_of};
 use crate::host::{Host, MAX_ALLOCATIONS};
+use crate::sizing::{LACKS_MEMORY, PROTECTS_SERVICE};
 
 /// Maximum number of tasks for which one reply reports capacity.
 const MAX_REPORTED_TASKS: u32 = 1_024;
@@ -57,6 +58,11 @@ impl Host {
         let admission = self.admission(owner, demand, ctx);
         let load = self.load_for(owner, demand.terms.priority, ctx);
         let reason = match &admission {
+            Admission::Reject(Rejection::Capacity)
+                if let Some(reason) = self.withholds(demand, &load.free, ctx) =>
+            {
+                Some(reason.to_owned())
+            }
             Admission::Reject(rejection) if sends_terms(demand) => {
                 self.explain(*rejection, demand, ctx)
             }
@@ -75,6 +81,19 @@ impl Host {
             }
         };
         ctx.send(owner, answer);
+    }
+
+    /// The reason why measurements keep a task out of the `free` capacity.
+    fn withholds(
+        &self,
+        demand: &Demand<'_>,
+        free: &Resources,
+        ctx: &Ctx<'_>,
+    ) -> Option<&'static str> {
+        if self.is_refused(demand.class, demand.terms.priority) {
+            return Some(PROTECTS_SERVICE);
+        }
+        (self.tasks_by_memory(demand, free.memory, 1, ctx) == 0).then_some(LACKS_MEMORY)
     }
 
     /// Describes a rejection whose reason the load does not show.
@@ -163,7 +182,10 @@ impl Host {
         state.items = &free.items;
         state.neighbours = &neighbours;
         state.labels = &ctx.gossip.my_fixed().labels;
-        let max_tasks = self.gradual_starts(demand, free.resources.memory, max_tasks, ctx);
+        let max_tasks = match self.is_refused(demand.class, terms.priority) {
+            true => 0,
+            false => self.tasks_by_memory(demand, free.resources.memory, max_tasks, ctx),
+        };
         state.max_tasks = self.tasks_beside_sleepers(demand, max_tasks, ctx);
         state.draining = !self.drain.accepts_tasks();
         state.volumes_available = spec.is_none_or(|spec| {
@@ -227,7 +249,7 @@ impl Host {
         let each = classes
             .into_iter()
             .flat_map(|(count, class)| std::iter::repeat_n(class, count as usize));
-        let victims = &self.monitor.noise.victims;
+        let victims = self.protection.victims();
         let first = victims
             .iter()
             .copied()

@@ -1,5 +1,5 @@
-//! Preemption: for a higher priority, for a gang, for a project with a lower share, and of best-effort tasks whose
-//! capacity is needed again. Victims end as evicted, which uses no attempt.
+//! Preemption: for a higher priority, for a gang, and for a project with a lower share.
+//! Victims end as evicted, which uses no attempt.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -73,8 +73,9 @@ impl Host {
 
     /// The cheapest tasks whose preemption frees resources, for scouts.
     pub(crate) fn preemptible(&self, now: Time) -> Vec<Preemptible> {
-        let frees =
-            |held: &Allocation| (Priority::Batch..Priority::System).contains(&held.priority());
+        let frees = |held: &Allocation| {
+            (Priority::Batch..Priority::System).contains(&held.priority()) && !held.borrows_cpu()
+        };
         let tasks = self
             .held
             .open()
@@ -355,39 +356,14 @@ impl Host {
         self.scheduler.holds.insert(hold);
     }
 
-    /// Evicts the youngest best-effort tasks until the others fit into the reclaimable capacity again.
-    pub(crate) fn reclaim(&mut self, ctx: &mut Ctx<'_>) {
-        let is_best_effort = |demand: &Demand<'_>| demand.terms.priority == Priority::BestEffort;
-        self.scheduler.freed |= self
-            .scheduler
-            .waitlist
-            .iter()
-            .any(|waiter| is_best_effort(&waiter.demand));
-        if self.held.best_effort() == Resources::default() {
-            return;
-        }
-        let tasks = self
-            .held
-            .open()
-            .filter(|(_, held)| held.is_preemptible() && is_best_effort(held.demand()));
-        let mut tasks: Vec<_> = tasks
-            .map(|(task, held)| (held.since, *task, held.demand().resources))
-            .collect();
-        tasks.sort_unstable_by_key(|(since, task, _)| (*since, *task));
-        let mut left = self.reclaimable(ctx);
-        tasks.retain(|(.., request)| {
-            let stays = request.fits(&left);
-            if stays {
-                left = left.minus(request);
-            }
-            !stays
-        });
-        let victims: Vec<TaskId> = tasks.into_iter().map(|(_, task, _)| task).collect();
+    /// Evicts tasks for the sake of tasks that run here already.
+    pub(in crate::host) fn displace(
+        &mut self,
+        victims: &[TaskId],
+        reason: &str,
+        ctx: &mut Ctx<'_>,
+    ) {
         self.scheduler.counters.reclaimed += victims.len() as u64;
-        self.stop_victims(
-            &victims,
-            "preempted because tasks of a higher priority need the capacity that it used",
-            ctx,
-        );
+        self.stop_victims(victims, reason, ctx);
     }
 }

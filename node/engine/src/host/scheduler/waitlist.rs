@@ -117,7 +117,7 @@ impl Host {
 
     /// Serves the entries of one priority, which all belong to one project. Returns whether it made an offer.
     fn offer_in_turn(&mut self, priority: Priority, ctx: &mut Ctx<'_>) -> bool {
-        let mut free = self.capacity_for(None, priority, ctx);
+        let mut free = self.offerable(None, priority, ctx);
         let mut offered = false;
         for _ in 0..self.scheduler.waitlist.len() {
             let Some(waiter) = self.scheduler.waitlist.pop() else {
@@ -146,7 +146,7 @@ impl Host {
                 ctx.reply_deadline(PROBE_TIMEOUT),
             );
             self.scheduler.offers.insert(waiter.owner, offer);
-            free = self.capacity_for(None, priority, ctx);
+            free = self.offerable(None, priority, ctx);
             offered = true;
         }
         offered
@@ -218,7 +218,7 @@ impl Host {
         if !self.scheduler.offers.is_empty() {
             return;
         }
-        let free = self.capacity_for(None, priority, ctx);
+        let free = self.offerable(None, priority, ctx);
         let Some((waiter, tasks, limit)) = self.lowest_bidder(priority, &free, ctx) else {
             return;
         };
@@ -251,8 +251,11 @@ impl Host {
         ctx: &mut Ctx<'_>,
     ) {
         let priority = waiter.demand.terms.priority.max(Priority::Batch);
-        let load = self.load_with(&self.capacity_for(None, priority, ctx), ctx);
-        let message = match tasks == 0 || contest.is_some() || sends_terms(&waiter.demand) {
+        let load = self.load_with(&self.offerable(None, priority, ctx), ctx);
+        // The owner must not give lent CPU to a service.
+        let lends = load.free != self.capacity_for(None, priority, ctx).resources;
+        let is_specific = lends || contest.is_some() || sends_terms(&waiter.demand);
+        let message = match tasks == 0 || is_specific {
             true => {
                 let (demand, limit, is_contested) = (
                     to_wire(&waiter.demand),

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use starling_placement::Priority;
 use starling_placement::sizing::{ScaleUp, cores};
-use starling_wire::sizing::AUTO_MEMORY;
 use starling_wire::{JobSpec, Outcome, PerformanceTarget, TaskId, Time};
 
 use super::meter::UsageMeter;
 use crate::context::Ctx;
-use crate::demand::Demand;
 use crate::host::Host;
 use crate::host::monitor::progress::is_service;
 use crate::host::placements::Stage;
@@ -20,9 +19,10 @@ const MAX_INTERVAL: Duration = Duration::from_secs(1_800);
 
 /// A task that ran out of memory is assumed to need this many times its peak.
 const KILLED_FACTOR: f64 = 1.5;
-/// The time for which the first task of an unknown class runs alone, and the time in which a task reaches its size.
-const FIRST_TASK_LEAD: Duration = Duration::from_secs(5);
-const GROWTH_TIME: Duration = Duration::from_secs(30);
+/// The peak of a task that does not reserve memory is learned from this size, in bytes, and if its logarithm differs
+/// from the known one by this much.
+const MIN_LEARNED_PEAK: u64 = 32 << 20;
+const PEAK_TOLERANCE: f64 = 0.1;
 
 /// The sizes that right-sizing suggests, as far as the job lets it choose them.
 #[allow(clippy::cast_precision_loss)]
@@ -40,48 +40,20 @@ fn right_sizes(meter: &UsageMeter, spec: &JobSpec) -> Vec<(SizeColumn, f64)> {
     cpu.into_iter().chain(memory).collect()
 }
 
-impl Host {
-    /// How many of `most` tasks may start with a guessed memory size. The first task of an unknown class runs alone for
-    /// a moment, and further ones are assumed to grow as large as it has.
-    pub(in crate::host) fn gradual_starts(
-        &self,
-        demand: &Demand<'_>,
-        free: u64,
-        most: u32,
-        ctx: &Ctx<'_>,
-    ) -> u32 {
-        if demand.resources.memory != AUTO_MEMORY.min {
-            return most;
-        }
-        let siblings = || {
-            self.held
-                .open()
-                .filter(|(_, it)| it.demand().class == demand.class)
-        };
-        let Some(spec) = siblings().find_map(|(task, _)| {
-            self.jobs
-                .spec(&task.job)
-                .filter(|it| it.sizing.memory.is_some())
-        }) else {
-            return most;
-        };
-        let typical = SizeColumn::Memory.typical(spec, ctx.gossip);
-        let is_unknown = typical.is_none() && ctx.knowledge.learned.timed(demand.class) == 0.0;
-        if is_unknown && siblings().all(|(_, it)| ctx.now < it.since + FIRST_TASK_LEAD) {
-            return 0;
-        }
-        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // The cast saturates.
-        let typical = (typical.unwrap_or(0.0) as u64).saturating_mul(1 << 20);
-        let expected = siblings()
-            .map(|(_, it)| it.demand().resources.memory)
-            .fold(typical.max(AUTO_MEMORY.min), u64::max);
-        let growing = siblings().filter(|(_, it)| ctx.now < it.since + GROWTH_TIME);
-        let left = growing.fold(free, |left, (_, it)| {
-            left.saturating_sub(expected - it.demand().resources.memory)
-        });
-        u32::try_from(left / expected).unwrap_or(u32::MAX).min(most)
-    }
+/// The peak memory of a batch task that reserves none, if that is news. Later tasks of its class are admitted by it.
+#[allow(clippy::cast_precision_loss)]
+fn unreserved_peak(meter: &UsageMeter, spec: &JobSpec, ctx: &Ctx<'_>) -> Option<(SizeColumn, f64)> {
+    let is_unreserved = spec.priority() <= Priority::Batch && spec.need.memory == 0;
+    let bytes = meter.sizer.peak_memory().filter(|_| is_unreserved)?;
+    let peak = libm::log((bytes >> 20) as f64);
+    let is_news = match SizeColumn::Memory.typical(spec, ctx.gossip) {
+        Some(known) => (peak - libm::log(known)).abs() > PEAK_TOLERANCE,
+        None => bytes >= MIN_LEARNED_PEAK,
+    };
+    is_news.then_some((SizeColumn::Memory, peak))
+}
 
+impl Host {
     /// Learns from a running task, if that is due.
     pub(super) fn learn_from_running(&mut self, task: TaskId, spec: &JobSpec) {
         let Some(held) = self.held.get_mut(&task) else {
@@ -128,7 +100,7 @@ impl Host {
         ctx: &Ctx<'_>,
     ) {
         let held = self.held.get(&task).filter(|held| !held.is_finished());
-        let (Some(spec), Some(held)) = (self.sized_spec(task), held) else {
+        let (Some(spec), Some(held)) = (self.jobs.spec(&task.job).cloned(), held) else {
             return;
         };
         let Some((meter, last)) = held
@@ -139,6 +111,7 @@ impl Host {
             return;
         };
         let mut values = right_sizes(meter, &spec);
+        values.extend(unreserved_peak(meter, &spec, ctx));
         if !outcome.is_success() || *held.stage() != Stage::Running {
             // The peak of an incomplete run is only a lower bound.
             let typical = SizeColumn::Memory.typical(&spec, ctx.gossip).map(libm::log);

@@ -73,7 +73,9 @@ pub(super) struct Inflow {
     total: RequestCounts,
     /// The requests since the last reading.
     requests: u64,
+    /// The latencies since the last report to the owner, and since the guard's last period.
     latencies: Latencies,
+    period: Latencies,
 }
 
 impl Inflow {
@@ -120,6 +122,7 @@ impl Inflow {
         }
         self.total = self.total.plus(new);
         self.latencies.add(&traffic.latencies);
+        self.period.add(&traffic.latencies);
     }
 
     fn fresh(&self, now: Time) -> impl Iterator<Item = (&NodeId, &RequestCounts)> {
@@ -161,7 +164,7 @@ pub(in crate::host) struct UsageMeter {
     used: f64,
     /// Its use over [`QUIET_MEMORY`], and whether that is too much for a quiet task.
     mean_use: f64,
-    pub(super) is_busy: bool,
+    is_busy: bool,
     /// The recent time that it has waited for a CPU, relative to the rest of the time.
     delay: f64,
     pub(super) sizer: RightSizer,
@@ -176,8 +179,6 @@ pub(in crate::host) struct UsageMeter {
     pub(super) wanted: Option<Resources>,
     /// The sequence number of the owner's last request.
     pub(super) seq: u64,
-    /// The size, the weight and the limits that the executor has. `None` after a restart of the daemon.
-    pub(super) applied: Option<(Resources, u32, Option<u32>, Option<u64>)>,
     /// The reading that was last reported to the owner.
     reported: Option<Reading>,
     /// The reading at which its class last learned from it.
@@ -185,6 +186,26 @@ pub(in crate::host) struct UsageMeter {
 }
 
 impl UsageMeter {
+    pub(in crate::host) const fn is_busy(&self) -> bool {
+        self.is_busy
+    }
+
+    /// The working set at the last reading, in bytes.
+    pub(in crate::host) fn working_set(&self) -> u64 {
+        self.last.map_or(0, |last| last.usage.memory)
+    }
+
+    /// The memory that the task is expected to need at most, once it has been measured for a minute.
+    pub(in crate::host) fn predicted_peak(&self) -> Option<u64> {
+        self.sizer.suggestion().and(self.sizer.peak_memory())
+    }
+
+    /// Takes the latencies since the last call. Also returns the number of overdue requests.
+    pub(in crate::host) fn take_period(&mut self, now: Time) -> (Latencies, u32) {
+        let overdue = self.inflow.counts(now).overdue;
+        (std::mem::take(&mut self.inflow.period), overdue)
+    }
+
     /// Adds a reading. `slowdown` is the factor by which the task has recently waited for a CPU.
     #[allow(clippy::cast_precision_loss)]
     pub(super) fn read(
@@ -334,7 +355,7 @@ impl UsageMeter {
         TaskSize {
             reserved,
             cpu: (1e3 * self.used) as u32,
-            memory: self.last.map_or(0, |last| last.usage.memory),
+            memory: self.working_set(),
             suggested: self.sizer.suggestion().map(|size| Resources {
                 disk: reserved.disk,
                 ..size

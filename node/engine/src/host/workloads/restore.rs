@@ -102,6 +102,7 @@ impl Host {
             self.hold(task, Allocation::new(row, limit, stage, ctx.now));
             self.resume(task, ctx.now);
         }
+        self.restore_loans(ctx);
         self.restore_sizes(ctx);
         for job in specs.keys().filter(|job| !self.jobs.contains(job)) {
             ctx.fx.saves.push(saved::forget_spec(*job).lazy());

@@ -27,6 +27,7 @@ impl Host {
                 epoch: held.epoch,
                 outcome,
             });
+            self.follow_restraint(task, ctx);
         }
     }
 

@@ -88,6 +88,7 @@ impl Host {
         if let Effect::Start { task, spec, .. } = &mut start {
             self.add_item_variables(*task, spec);
             self.prepare_sizing(*task, spec, ctx);
+            self.prepare_settings(*task, spec);
         }
         match &start {
             Effect::Start { task, spec, .. }
@@ -103,6 +104,10 @@ impl Host {
                             .is_some()) =>
             {
                 self.workloads.delayed.insert(*task, start, ctx.now);
+            }
+            &Effect::Start { task, .. } => {
+                ctx.fx.now.push(start);
+                self.follow_restraint(task, ctx);
             }
             _ => ctx.fx.now.push(start),
         }

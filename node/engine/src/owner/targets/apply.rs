@@ -10,7 +10,7 @@ use starling_wire::{JobId, NodeId, PerformanceTarget, TaskId, Time};
 
 use super::deadline::plan_restarts;
 use super::sleep::only_host;
-use super::{Supervision, is_supervised};
+use super::{Supervision, is_supervised, waves};
 use crate::context::Ctx;
 use crate::demand::least_need_of;
 use crate::effect::EventKind;
@@ -35,12 +35,25 @@ impl Owner {
             (status.state, status.shortfall) = (TargetState::Asleep, None);
         } else if job.spec.sizing.target.is_none() {
             status.state = TargetState::Met;
+        } else if let Some(PerformanceTarget::P95(micros)) = job.spec.sizing.target
+            && status.state == TargetState::Met
+            && status.latest.measured > Some(Duration::from_micros(micros).as_secs_f64())
+        {
+            // The controller judges whole windows, so it notices a miss later than the user would.
+            status.state = TargetState::Adjusting;
         }
         Some(status)
     }
 
     pub(crate) fn take_size_measurements(&mut self) -> Vec<SizeMeasurement> {
         std::mem::take(&mut self.targets.measured)
+    }
+
+    /// Plans the first wave of a job with a deadline, before its tasks are queued.
+    pub(in crate::owner) fn plan_first_wave(&mut self, id: JobId, ctx: &Ctx<'_>) {
+        if let Some(job) = self.jobs.get_mut(&id) {
+            job.sizes.at_once = waves::at_once(job, &self.targets.of(job).meters, ctx);
+        }
     }
 
     /// Schedules the next evaluation of a job, if it has sizing settings.
@@ -153,6 +166,8 @@ impl Owner {
     ) -> Option<()> {
         self.enforce_count(id, ctx);
         self.halt_drained(id, &supervision.meters, ctx);
+        let job = self.jobs.get_mut(&id)?;
+        job.sizes.at_once = waves::at_once(job, &supervision.meters, ctx);
         let job = self.jobs.get(&id)?;
         supervision.reserve(job, ctx);
         let is_complete = supervision.may_give_back(job, ctx) && !self.is_changing_version(job);

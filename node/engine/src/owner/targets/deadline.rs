@@ -26,7 +26,7 @@ const CLEARLY_LATE: f64 = 1.25;
 
 /// The seconds that have passed since the start of a job's deadline, and those that it allows.
 #[allow(clippy::cast_precision_loss)]
-fn times(job: &Job, ctx: &Ctx<'_>) -> Option<(f64, f64)> {
+pub(super) fn times(job: &Job, ctx: &Ctx<'_>) -> Option<(f64, f64)> {
     let Some(PerformanceTarget::Finish(ms)) = job.spec.sizing.target else {
         return None;
     };
@@ -37,7 +37,7 @@ fn times(job: &Job, ctx: &Ctx<'_>) -> Option<(f64, f64)> {
     ))
 }
 
-fn seconds_left(meter: &Meter) -> Option<f64> {
+pub(super) fn seconds_left(meter: &Meter) -> Option<f64> {
     Some(Duration::from_millis(meter.report.forecast?.left_ms).as_secs_f64())
 }
 
@@ -192,9 +192,21 @@ impl Supervision {
                 .unwrap_or(-1.0)
                 .total_cmp(&seconds_left(b).unwrap_or(-1.0))
         });
+        // Tasks that wait for their wave will start in time, or sooner if the first ones are slow.
+        let is_on_plan = job
+            .sizes
+            .at_once
+            .is_some_and(|most| job.placed_count() >= most);
         let queued = (job.counts.pending > 0)
             .then(|| queue_forecast(job, &self.meters, ctx.now))
-            .flatten();
+            .flatten()
+            .map(|left| {
+                if is_on_plan {
+                    left.min(allowed - elapsed)
+                } else {
+                    left
+                }
+            });
         let left = last.and_then(seconds_left).into_iter().chain(queued);
         sample.measured = left.reduce(f64::max).map(|left| elapsed + left);
         let missed = meters().find(|meter| meter.report.forecast.is_some_and(|it| it.is_missed));
@@ -217,7 +229,7 @@ impl Supervision {
                 TargetState::NotMet,
                 Some(last.map_or(waiting, |meter| obstacle(job, meter))),
             ),
-            (_, Some(end)) if end > allowed || job.counts.pending > 0 => {
+            (_, Some(end)) if !is_on_plan && (end > allowed || job.counts.pending > 0) => {
                 (TargetState::Adjusting, None)
             }
             (_, Some(_)) => (TargetState::Met, None),

@@ -55,6 +55,11 @@ impl Record {
         }
     }
 
+    /// Whether the target was missed in each of the last two measured minutes.
+    pub(super) fn keeps_missing(&self) -> bool {
+        self.minutes.iter().rev().take(2).eq(&[false, false])
+    }
+
     pub(super) const fn state(&self) -> (TargetState, Option<Shortfall>) {
         (self.state, self.shortfall)
     }

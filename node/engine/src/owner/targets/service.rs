@@ -160,6 +160,7 @@ fn activity(job: &Job, meters: &Meters, goal: Goal, ctx: &Ctx<'_>) -> Vec<(u32, 
                 errors: rates.errors * seconds,
                 overdue: meter.report.counts.overdue.into(),
                 open: meter.report.counts.open.into(),
+                disturbance: meter.report.disturbance,
             };
             let serves = task.is_some_and(|task| task.ready_since.is_some())
                 || activity.arrived + activity.done > 0.0;
@@ -300,6 +301,11 @@ impl Supervision {
                 if scaler.controller.missed_for() > Some(MINUTE.as_secs_f64()) =>
             {
                 before
+            }
+            ((TargetState::Adjusting, _), _)
+                if matches!(goal, Goal::Latency(_)) && self.record.keeps_missing() =>
+            {
+                (TargetState::NotMet, obstacle.or(Some(Shortfall::Slow)))
             }
             ((TargetState::Unmeasured, _), _) if matches!(goal, Goal::Rate(_)) && serves => {
                 (TargetState::Unmeasured, Some(Shortfall::NoProgress))

@@ -25,6 +25,7 @@ use super::user_spawners::UserSpawners;
 use crate::context::{TaskContext, UserIds};
 use crate::enter::Plan;
 use crate::launch::Launch;
+use crate::oom_score::OwnScore;
 use crate::runner::marks;
 use crate::runner::program::{is_transient, needs_shell, reason, resolve};
 use crate::runner::streams::Stream;
@@ -109,6 +110,7 @@ pub(super) struct Spawner {
     umask: Mode,
     /// The original open file limit, which tasks get, and the runner's raised limit.
     files: (Rlimit, Rlimit),
+    own_score: OwnScore,
 }
 
 impl Spawner {
@@ -144,6 +146,7 @@ impl Spawner {
             users: UserCache::default(),
             umask: rustix::process::umask(PRIVATE),
             files: (before, raised),
+            own_score: OwnScore::open(),
         })
     }
 
@@ -254,6 +257,7 @@ impl Spawner {
         let stdin = status_pipe.as_ref().map(|(_, child)| child);
         let ends = (stdin, &out_child, &err_child);
         let mark = marks::number(mark);
+        let oom_score = launch.isolation.oom_score();
         let by_spawner = user.as_ref().filter(|_| stdin.is_none()).and_then(|user| {
             let bytes = |text: &OsStr| text.as_encoded_bytes().to_vec().into();
             let variables = command.get_envs();
@@ -264,13 +268,15 @@ impl Spawner {
                 inherits,
                 variables: variables.map(|it| (bytes(it.0), it.1.map(bytes))).collect(),
                 mark,
+                oom_score,
             };
             let user = (user.uid, user.gid);
             self.add_spawner(enter, user).ok()?;
             self.of_users
                 .spawn(user, &start, &[out_child.as_fd(), err_child.as_fd()])
         });
-        let pid = by_spawner.unwrap_or_else(|| self.spawn_directly(&mut command, ends, mark));
+        let pid =
+            by_spawner.unwrap_or_else(|| self.spawn_directly(&mut command, ends, mark, oom_score));
         let pid = match pid {
             Err(error) if needs_shell(&error, &dir.join(&program)) => {
                 // Setting the group, even to the same one, makes std use `fork` and `execvp`.
@@ -278,7 +284,7 @@ impl Spawner {
                     user.as_ref()
                         .map_or_else(|| getegid().as_raw(), |it| it.gid),
                 );
-                self.spawn_directly(&mut command, ends, mark)
+                self.spawn_directly(&mut command, ends, mark, oom_score)
             }
             pid => pid,
         };
@@ -297,8 +303,15 @@ impl Spawner {
         })
     }
 
-    fn spawn_directly(&self, command: &mut Command, ends: Ends<'_>, mark: u64) -> io::Result<u32> {
-        self.with_stdio_of_task(ends, || Ok(marks::mark(mark, || command.spawn())?.id()))
+    fn spawn_directly(
+        &self,
+        command: &mut Command,
+        ends: Ends<'_>,
+        mark: u64,
+        oom_score: i16,
+    ) -> io::Result<u32> {
+        let spawn = || self.own_score.raised(oom_score, || command.spawn());
+        self.with_stdio_of_task(ends, || Ok(marks::mark(mark, spawn)?.id()))
     }
 
     /// Starts the spawner of a user, unless it runs or cannot be had.

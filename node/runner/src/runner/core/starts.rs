@@ -9,7 +9,7 @@ use starling_wire::job::DEFAULT_CPU;
 use super::spawn::{Child, EnterStep, Failure};
 use super::tasks::{Entry, Running};
 use super::weights::Weight;
-use crate::cgroup::{Limiter, Limits, TaskGroup};
+use crate::cgroup::{Limiter, Limits, TaskGroup, Throttle};
 use crate::clock;
 use crate::launch::Launch;
 use crate::protocol::{Event, clip};
@@ -185,6 +185,7 @@ impl Runner {
         tries: u32,
     ) -> Result<Option<TaskGroup>, String> {
         let is_best_effort = launch.isolation.is_best_effort;
+        let throttle = launch.isolation.throttle.unwrap_or_default();
         let limits = Limits {
             cpu: launch.cpu_limit,
             weight: launch.isolation.cpu_request,
@@ -201,7 +202,8 @@ impl Runner {
                 accounts_memory: true,
                 ..limits
             };
-            let (group, warnings) = limiter.group(&group_name(key, tries), limits);
+            let (mut group, warnings) = limiter.group(&group_name(key, tries), limits);
+            limiter.throttle(&mut group, throttle);
             self.warn_of_limits(warnings);
             if !group.is_below(&limiter) {
                 self.janitor.remove_group(group);
@@ -220,7 +222,7 @@ impl Runner {
             self.warn("tasks run without their requested limits: this daemon cannot set limits");
             return Ok(None);
         }
-        Ok(self.create_group(key, tries, limits, is_best_effort))
+        Ok(self.create_group(key, tries, limits, throttle, is_best_effort))
     }
 
     fn limiter(&mut self, is_best_effort: bool) -> &Limiter {
@@ -238,10 +240,13 @@ impl Runner {
         key: Key,
         tries: u32,
         limits: Limits,
+        throttle: Throttle,
         is_best_effort: bool,
     ) -> Option<TaskGroup> {
         let name = group_name(key, tries);
-        let (group, warnings) = self.limiter(is_best_effort).group(&name, limits);
+        let limiter = self.limiter(is_best_effort);
+        let (mut group, warnings) = limiter.group(&name, limits);
+        limiter.throttle(&mut group, throttle);
         self.warn_of_limits(warnings);
         (!group.is_empty()).then_some(group)
     }

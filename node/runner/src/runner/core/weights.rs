@@ -21,8 +21,9 @@ const WEIGH_INTERVAL: Duration = Duration::from_millis(500);
 /// The state of a running task's CPU weight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Weight {
-    /// The request in millicores, if the task has no weight yet.
-    pending: Option<u32>,
+    /// The weight and the limits of a task that has no group yet.
+    pending: Option<TaskLimits>,
+    is_best_effort: bool,
     started: Instant,
     /// Whether the other tasks need their weights while this one runs.
     pub(super) is_relevant: bool,
@@ -33,7 +34,10 @@ impl Weight {
         // A best-effort task yields to all others, whatever their weights.
         let request = isolation.cpu_request.filter(|_| !isolation.is_best_effort);
         Self {
-            pending: request.filter(|_| !has_group),
+            pending: request
+                .filter(|_| !has_group)
+                .map(|millis| TaskLimits::new(millis, None, None)),
+            is_best_effort: isolation.is_best_effort,
             started,
             is_relevant: request.is_some_and(|millis| has_group || millis != DEFAULT_CPU),
         }
@@ -41,7 +45,7 @@ impl Weight {
 }
 
 impl Runner {
-    /// Changes the weight and the limits of a task. A running task without a group gets only the weight.
+    /// Changes the weight and the limits of a task. A running task without a group gets them with its group.
     pub(super) fn resize(&mut self, now: Instant, key: Key, limits: TaskLimits) {
         let running = match self.tasks.get_mut(&key) {
             Some(Entry::Queued { launch, .. }) => return launch.resize(limits),
@@ -49,10 +53,15 @@ impl Runner {
             Some(Entry::Ended(_)) | None => return,
         };
         let Some(group) = &mut running.group else {
-            running.weight.pending = Some(limits.cpu_request);
+            running.weight.pending = Some(limits);
             running.weight.is_relevant = true;
             return self.schedule_weighing(now);
         };
+        let limiter = self.limiters.get(&running.weight.is_best_effort);
+        if limiter.is_some_and(|it| it.throttle(group, limits.throttle)) {
+            let moves = [(running.mark, group.cgroup_files())];
+            self.janitor.move_to_groups(moves.into());
+        }
         if let Err(error) = group.resize(limits) {
             self.warn(&format!(
                 "cannot resize a task, so it keeps its earlier limits: {error}; check the limits of the daemon's own \
@@ -75,8 +84,10 @@ impl Runner {
             if let Entry::Running(running) = entry {
                 let weight = running.weight;
                 is_needed |= weight.is_relevant;
-                if weight.pending.is_some() && now >= weight.started + WEIGH_INTERVAL {
-                    due.push((*key, weight.pending));
+                if let Some(pending) = weight.pending
+                    && now >= weight.started + WEIGH_INTERVAL
+                {
+                    due.push((*key, pending));
                 }
             }
         }
@@ -85,12 +96,13 @@ impl Runner {
         }
         self.schedule_weighing(now);
         let mut moves = SortedMap::new();
-        for (key, weight) in due {
+        for (key, pending) in due {
             let limits = Limits {
-                weight,
+                weight: Some(pending.cpu_request),
+                cpu: pending.cpu_limit,
                 ..Limits::default()
             };
-            let group = self.create_group(key, 0, limits, false);
+            let group = self.create_group(key, 0, limits, pending.throttle, false);
             if let Some(Entry::Running(running)) = self.tasks.get_mut(&key) {
                 running.weight.pending = None;
                 running.weight.is_relevant |= group.is_some();

@@ -112,6 +112,7 @@ pub(super) const FEATURES: &[Feature] = &[
     row(Kind::Setting("web"), 30, "routes"),
     row(Kind::Setting("worker"), 60, "backlog=1..60"),
     row(BATCH, 25, "noisy"),
+    row(BATCH, 25, "writer"),
     row(BATCH, 35, "max-parallel=2..6"),
     row(BATCH, 50, "flaky"),
 

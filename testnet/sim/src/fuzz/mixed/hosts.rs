@@ -1,6 +1,6 @@
 //! Whether a task could start, judged from the machines' real processes and disks, without the scheduler's code.
 
-use starling_placement::items;
+use starling_placement::{Priority, items};
 use starling_sorted::SortedSet;
 use starling_wire::job::Partition;
 use starling_wire::{JobSpec, Restart};
@@ -23,8 +23,8 @@ pub(super) fn permits(machine: &Machine, spec: &JobSpec) -> bool {
         && (spec.project != ISOLATED_PROJECT || !labels.contains_key(NO_ISOLATION))
 }
 
-/// The number of further tasks that certainly fit on a machine beside its services.
-fn vacancies(machine: &Machine, spec: &JobSpec) -> u32 {
+/// The number of further tasks that certainly fit on a machine beside its services, and beside `kept` millicores.
+fn vacancies(machine: &Machine, spec: &JobSpec, kept: u32) -> u32 {
     let services = || {
         machine
             .processes()
@@ -51,7 +51,8 @@ fn vacancies(machine: &Machine, spec: &JobSpec) -> u32 {
         .fixed
         .capacity
         .cpu
-        .saturating_sub(services().map(|it| it.size.cpu).sum());
+        .saturating_sub(services().map(|it| it.size.cpu).sum())
+        .saturating_sub(kept);
     let mut tasks = free / spec.cpu_limit.unwrap_or(spec.need.cpu);
     if !spec.sharing.resources.is_empty() {
         let used: SortedSet<_> = services()
@@ -67,6 +68,20 @@ fn vacancies(machine: &Machine, spec: &JobSpec) -> u32 {
 }
 
 impl Run<'_> {
+    /// The [`vacancies`] of a machine. It keeps other services out of the capacity of a sleeping one that has no other host.
+    fn vacancies(&self, machine: &Machine, spec: &JobSpec) -> u32 {
+        let is_kept = |job: &&Submitted| {
+            let hosts = self.world.live().filter(|it| suits(it, &job.spec));
+            spec.priority() == Priority::Service
+                && job.spec.name != spec.name
+                && self.records(job.number).any(|(_, it)| it.is_asleep())
+                && hosts.map(|it| it.node).eq([machine.node])
+        };
+        let least = |spec: &JobSpec| spec.sizing.cpu.map_or(spec.need.cpu, |range| range.min);
+        let kept = self.jobs.values().filter(is_kept).map(|it| least(&it.spec));
+        vacancies(machine, spec, kept.max().unwrap_or(0))
+    }
+
     /// The reason why a job cannot start another task, if there is one.
     pub(super) fn obstacle(&self, job: &Submitted) -> Option<&'static str> {
         let spec = &job.spec;
@@ -123,7 +138,7 @@ impl Run<'_> {
             let mut own = starts.filter(|(task, _)| job.ids.iter().any(|(id, _)| *id == task.job));
             own.any(|(_, all)| all.iter().any(|(_, node)| *node == machine.node))
         };
-        let is_full = |machine: &Machine| vacancies(machine, spec) == 0;
+        let is_full = |machine: &Machine| self.vacancies(machine, spec) == 0;
         if spec.container.is_some()
             && !spec.sharing.each_node
             && self.world.live().filter(has_run_on).any(is_full)
@@ -134,7 +149,7 @@ impl Run<'_> {
         let free: u32 = self
             .world
             .live()
-            .map(|machine| vacancies(machine, spec))
+            .map(|machine| self.vacancies(machine, spec))
             .sum();
         (free < needed).then_some("no machine has capacity")
     }
@@ -177,7 +192,8 @@ impl Run<'_> {
 
     fn volume_obstacle(&self, job: &Submitted, volume: &str) -> Option<&'static str> {
         let spec = &job.spec;
-        let is_full = |machine: &Machine| suits(machine, spec) && vacancies(machine, spec) == 0;
+        let is_full =
+            |machine: &Machine| suits(machine, spec) && self.vacancies(machine, spec) == 0;
 
         // A machine that is restored from a backup stays the home, and gets the data back with its next task.
         let is_home = |it: &&Machine| {

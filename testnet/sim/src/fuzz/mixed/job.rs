@@ -102,7 +102,7 @@ pub(super) fn readiness(millis: Option<u32>) -> Box<Readiness> {
     })
 }
 
-/// The behaviour of a job that has a target or is noisy.
+/// The behaviour of a job that has a target, is noisy or writes to the disk.
 pub(super) fn workload(step: &Step) -> Option<Workload> {
     let mut workload = match &*step.verb {
         "web" => {
@@ -118,7 +118,11 @@ pub(super) fn workload(step: &Step) -> Option<Workload> {
             ..Program::linear(0.9, f64::INFINITY)
         }),
         "deadline" => Workload::compute(Program::linear(0.9, step.duration().as_secs_f64())),
-        "batch" if step.has("noisy") && !step.has("flaky") && !step.has("max-slowdown") => {
+        "batch"
+            if (step.has("noisy") || step.has("writer"))
+                && !step.has("flaky")
+                && !step.has("max-slowdown") =>
+        {
             let cores = f64::from(step.number("cpu")) / 1e3;
             Workload::compute(Program::linear(
                 cores,
@@ -135,6 +139,9 @@ pub(super) fn workload(step: &Step) -> Option<Workload> {
         step.number("clients") as usize
     };
     (workload.is_noisy, workload.input_rate) = (step.has("noisy"), 1e6);
+    if step.has("writer") {
+        (workload.disk_wait, workload.io_rate) = (2.0, 50 << 20);
+    }
     workload.queue = step.get("backlog").map(f64::from);
     Some(workload)
 }

@@ -84,12 +84,15 @@ impl World {
             return self.push(begins, at, Action::Input(Box::new(ended)));
         }
         let (volumes, load) = (self.open_volumes(at, task, spec), self.load_of(spec));
+        let memory = load.map_or(0, |index| self.loads.list[index].workload.memory);
         let machine = self.machines.at_mut(at);
         let mut runs = Runs {
             epoch,
             spec: Arc::clone(spec),
             size: spec.need,
             cpu_limit: spec.cpu_limit,
+            treatment: Default::default(),
+            memory,
             load,
             ends: begins,
             outcome: Outcome::Exited(0),

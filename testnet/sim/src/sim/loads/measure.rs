@@ -27,17 +27,22 @@ struct Readings {
     progress: Vec<TaskEvent>,
     times: Vec<(TaskId, Epoch, CpuTime)>,
     usage: Vec<(TaskId, Epoch, TaskUsage)>,
-    /// The cores that tasks above `best-effort` have reserved and not used.
+    /// The cores that tasks have reserved and not used: those with their own weight, and batch tasks with a lower one.
     idle: f64,
+    idle_in_batch: f64,
 }
 
 impl Readings {
     fn add(&mut self, instance: &mut Instance, runs: &Runs, workload: &Workload, over: Duration) {
         let (_, task, epoch) = instance.placement;
         let used = instance.cpu - std::mem::replace(&mut instance.measured_cpu, instance.cpu);
-        if runs.spec.priority() > Priority::BestEffort {
-            self.idle += instance.reserved - used / MEASUREMENT_INTERVAL.as_secs_f64();
+        let idle = instance.reserved - used / MEASUREMENT_INTERVAL.as_secs_f64();
+        match runs.spec.priority() {
+            Priority::BestEffort => {}
+            _ if runs.yields() => self.idle_in_batch += idle,
+            _ => self.idle += idle,
         }
+        let mut disk_bytes = None;
         let mut usage = TaskUsage {
             cpu: Duration::from_secs_f64(instance.cpu),
             memory: workload.memory,
@@ -47,6 +52,8 @@ impl Readings {
             position: None,
         };
         if let Kind::Compute(program) = &workload.kind {
+            let written = workload.io_rate as f64 * instance.cpu / program.max_cores();
+            disk_bytes = (workload.disk_wait > 0.0).then_some(written as u64);
             let (sizing, share) = (&runs.spec.sizing, |total| {
                 (total as f64 * instance.done) as u64
             });
@@ -69,7 +76,7 @@ impl Readings {
             over,
             wanted: usage.cpu,
             lost: Duration::from_secs_f64(instance.lost).min(over),
-            disk_bytes: None,
+            disk_bytes,
         };
         self.times.push((task, epoch, time));
         self.usage.push((task, epoch, usage));
@@ -85,19 +92,7 @@ impl World {
             let leaving = machine.engine.iter().flat_map(|it| it.leaving());
             self.loads.withdrawn.extend(leaving.map(|it| (it, at)));
         }
-        self.loads
-            .hosts
-            .iter_mut()
-            .for_each(|it| it.is_noisy = false);
-        for instance in self
-            .loads
-            .list
-            .iter()
-            .filter(|it| it.workload.is_noisy)
-            .flat_map(|it| &it.instances)
-        {
-            self.loads.hosts[instance.placement.0 as usize].is_noisy |= instance.weight != Some(0);
-        }
+        self.update_noise();
         let mut readings: SortedMap<u32, Readings> = SortedMap::new();
         for index in 0..self.loads.list.len() {
             self.run_load(index);
@@ -124,8 +119,9 @@ impl World {
             }
         }
         self.audit_loads();
+        self.audit_limits();
         for (at, readings) in readings {
-            self.share_leftover(at, readings.idle);
+            self.share_leftover(at, &readings);
             if !self.is_reporting(at) {
                 continue;
             }
@@ -143,6 +139,27 @@ impl World {
             self.wake_services(ingress);
         }
         self.report_backlogs();
+    }
+
+    /// Sums the effects of noisy tasks and of writers on each machine.
+    fn update_noise(&mut self) {
+        for host in &mut self.loads.hosts {
+            (host.is_noisy, host.disk_wait) = (false, 0.0);
+        }
+        for load in &self.loads.list {
+            for instance in &load.instances {
+                let (at, task, epoch) = instance.placement;
+                let Some(runs) = self.machines.at(at).placed(task, epoch) else {
+                    continue;
+                };
+                let host = &mut self.loads.hosts[at as usize];
+                host.is_noisy |= load.workload.is_noisy && runs.treatment.weight != Some(0);
+                if let Kind::Compute(program) = &load.workload.kind {
+                    let activity = (instance.cores / program.max_cores()).min(1.0);
+                    host.disk_wait += activity * load.workload.disk_wait;
+                }
+            }
+        }
     }
 
     /// Gives acting owners the lengths of their jobs' queues.
@@ -186,18 +203,24 @@ impl World {
         self.is_awake(at) && !self.loads.hosts[at as usize].is_silent
     }
 
-    /// Divides the CPU that other tasks do not use among a machine's best-effort tasks.
-    fn share_leftover(&mut self, at: u32, idle: f64) {
+    /// Divides the CPU that other tasks do not use among a machine's batch tasks with a lowered weight, and the rest
+    /// among its best-effort tasks.
+    fn share_leftover(&mut self, at: u32, readings: &Readings) {
         let machine = self.machines.at(at);
-        let (mut free, mut requested) = (f64::from(machine.fixed.capacity.cpu) + 1e3 * idle, 0.0);
+        let mut free = f64::from(machine.fixed.capacity.cpu) + 1e3 * readings.idle;
         free -= f64::from(machine.foreign_cpu);
+        let (mut batch, mut best_effort) = (0.0, 0.0);
         for runs in machine.tasks.values().filter(|runs| runs.ended.is_none()) {
             match runs.spec.priority() {
-                Priority::BestEffort => requested += f64::from(runs.size.cpu),
+                Priority::BestEffort => best_effort += f64::from(runs.size.cpu),
+                _ if runs.yields() => batch += f64::from(runs.size.cpu),
                 _ => free -= f64::from(runs.size.cpu),
             }
         }
-        self.loads.hosts[at as usize].leftover = (free / requested.max(1.0)).clamp(0.01, 1.0);
+        let share = |free: f64, requested: f64| (free / requested.max(1.0)).clamp(0.01, 1.0);
+        let host = &mut self.loads.hosts[at as usize];
+        host.batch_leftover = share(free, batch);
+        host.leftover = share(free - batch + 1e3 * readings.idle_in_batch, best_effort);
     }
 
     fn report_traffic(&mut self, ingress: usize) {

@@ -202,14 +202,20 @@ fn best_effort_tasks_use_idle_reservations_and_yield_them() {
         for _ in 0..seconds {
             (time.over, time.wanted) = (time.over + SECOND, time.wanted + SECOND.mul_f64(cores));
             world.input(node, Input::CpuTimes(vec![(task, epoch, time)]));
-            world.input(node, Input::Sample(starling_engine::HostSample::default()));
+            let sample = starling_engine::HostSample {
+                memory_available: 1 << 30,
+                ..Default::default()
+            };
+            world.input(node, Input::Sample(sample));
             world.run_for(SECOND);
         }
         hosts(world, spare).len()
     };
-    assert_eq!(run(&mut world, 0.5, 295), 0);
-    assert_eq!(run(&mut world, 0.5, 10), 3);
-    assert_eq!(run(&mut world, 2.0, 2), 1);
+    assert_eq!(run(&mut world, 0.5, 2), 0);
+    assert_eq!(run(&mut world, 0.5, 2), 3);
+    // Until the demand has lasted, their low weight is enough.
+    assert_eq!(run(&mut world, 2.5, 60), 3);
+    assert_eq!(run(&mut world, 2.5, 60), 1);
     world.command(node, Command::Stop(Target::Job(web)));
     await_running(&mut world, spare, 4, 10 * SECOND);
     start(&mut world, node, batch("batch", 3, 1_000, HOUR));

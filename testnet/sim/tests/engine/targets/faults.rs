@@ -134,6 +134,8 @@ fn a_crash_that_loses_a_reduction_does_not_overcommit_the_host() {
     let workload = Workload::compute(Program::linear(1.0, 1e6));
     let mut batch = job_for(&mut world, "batch", workload, Sizing::default());
     (web.constraints, batch.constraints, batch.need.cpu) = (vec![on("n4")], vec![on("n4")], 10);
+    // With a lower priority it could borrow the CPU.
+    batch.sharing.priority = Some(starling_placement::Priority::Service);
     for spec in [web, batch] {
         world.submit(nodes[0], spec).unwrap();
         world.run_for(MINUTE);

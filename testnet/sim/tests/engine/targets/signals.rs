@@ -119,15 +119,15 @@ fn a_noisy_backup_is_found_yields_and_runs_elsewhere() {
     backup.is_noisy = true;
     let mut back_up = |machine| {
         run_on(&mut world, "backup", backup.clone(), machine);
-        world.run_for(5 * SECOND);
+        world.run_for(8 * SECOND);
         let (task, node, _) = world.load("backup").sizes[0];
-        let yields = world.engine(node).unwrap().yields(task);
+        let yields = world.engine(node).unwrap().guard_step(task).is_some();
         world.run_for(3 * MINUTE);
         (node, yields)
     };
     assert_eq!(
         [None, None, Some(&*here)].map(&mut back_up),
-        [(nodes[0], false), (nodes[1], false), (nodes[0], true)]
+        [(nodes[0], true), (nodes[1], false), (nodes[0], true)]
     );
     let learned = world.engine(nodes[1]).unwrap().learned();
     assert_eq!(

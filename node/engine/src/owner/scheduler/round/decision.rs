@@ -18,6 +18,7 @@ use crate::owner::scheduler::explain::{self, describe_capacity, explain};
 use crate::owner::timers::Timer;
 use crate::owner::workloads::prerequisites::wake_neighbours;
 use crate::owner::zones::is_spread;
+use crate::sizing::{LACKS_MEMORY, PROTECTS_SERVICE, RESERVED_FOR_SLEEPER};
 
 /// Number of waitlists to join for each unplaced task.
 const WAITLISTS: usize = 4;
@@ -132,6 +133,7 @@ impl Placer<'_> {
             return violated!("cannot block {}: unknown job", key.job);
         };
         let (demand, needs_host) = (job.demand(), job.needs_host());
+        let has_reason = |reason: &str| round.reasons.values().any(|it| it == reason);
         let text = if round.plan.candidates.is_empty() && job.batch.avoids_any(ctx.now) {
             "a node that its framework has not declined".to_owned()
         } else if round.plan.candidates.is_empty() && !round.has_port_conflict() {
@@ -140,13 +142,13 @@ impl Placer<'_> {
             explain::describe_ports(&job.spec)
         } else if round.delayed_until.is_some() {
             explain::FASTER_NODE.to_owned()
-        } else if round
-            .reasons
-            .values()
-            .any(|it| it == crate::sizing::RESERVED_FOR_SLEEPER)
-        {
+        } else if has_reason(RESERVED_FOR_SLEEPER) {
             describe_capacity(&job.spec)
                 + ", beyond the capacity that is kept for a sleeping service"
+        } else if has_reason(PROTECTS_SERVICE) {
+            "a node where it does not make a service miss its target".to_owned()
+        } else if has_reason(LACKS_MEMORY) {
+            "a node with enough available memory for the peak of its class".to_owned()
         } else if slows_others {
             explain::UNCONTENDED_NODE.to_owned()
         } else {

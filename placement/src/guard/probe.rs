@@ -1,0 +1,86 @@
+//! The search for the neighbours that slow a service: the order of the suspects, and the evidence about each.
+
+use starling_sorted::{Order as _, SortedMap};
+
+use super::{Neighbour, Symptoms};
+use crate::classes::ClassId;
+
+/// Maximum number of classes that are frozen one by one in a round.
+const MAX_SINGLES: usize = 4;
+/// Maximum number of suspects about which evidence is kept.
+const MAX_EVIDENCE: usize = 32;
+/// A relapse is proof if chance would have to exceed this many standard deviations.
+const PROOF_SIGMAS: f64 = 3.0;
+/// The range of a published slowdown.
+const SLOWDOWNS: (f64, f64) = (1.1, 64.0);
+
+/// Classes that are frozen together.
+pub(super) type Suspects = Vec<ClassId>;
+
+/// The symptoms during the freezes of some suspects, and just after them. The symptoms that led to a freeze are no
+/// evidence, because they were selected for being bad.
+#[derive(Clone, Copy, Debug, Default)]
+struct Evidence {
+    frozen: Symptoms,
+    thawed: Symptoms,
+}
+
+/// The probes for one service. A service with few requests needs several for a proof, so evidence adds up.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Probes {
+    /// The suspects of the current round that were frozen in vain.
+    tried: Vec<Suspects>,
+    evidence: SortedMap<Suspects, Evidence>,
+}
+
+impl Probes {
+    /// The next suspects, or `None` at the end of the round. Several classes may each suffice to slow the service, so
+    /// groups follow the single classes. For a service that waits for a CPU that is the rule, and the group comes first.
+    pub(super) fn next(&mut self, neighbours: &[Neighbour], is_stalled: bool) -> Option<Suspects> {
+        let is_present = |class: &ClassId| neighbours.iter().any(|it| it.class == *class);
+        self.tried.retain(|tried| tried.iter().all(is_present));
+        let mut active: Vec<&Neighbour> = neighbours.iter().filter(|it| it.is_active()).collect();
+        let all: Suspects = active.iter().map(|it| it.class).collect();
+        let writers = active.iter().filter(|it| it.uses_disks());
+        let writers: Suspects = writers.map(|it| it.class).collect();
+        let suspicion = |it: &Neighbour| match it.uses_disks() {
+            true => it.disk,
+            false => it.cores.unwrap_or(0.0),
+        };
+        active.order_by(|a, b| suspicion(b).total_cmp(&suspicion(a)));
+        let singles = active.iter().take(MAX_SINGLES).map(|it| vec![it.class]);
+        let first = is_stalled.then(|| all.clone());
+        let mut order = first.into_iter().chain(singles).chain([writers, all]);
+        let next = order.find(|it| !it.is_empty() && !self.tried.contains(it));
+        // Each change in the set of active classes would otherwise be a new group.
+        next.filter(|it| it.len() == 1 || self.tried.len() < 2 * MAX_SINGLES)
+    }
+
+    pub(super) fn begin_round(&mut self) {
+        self.tried.clear();
+    }
+
+    pub(super) fn note_frozen(&mut self, suspects: &Suspects, symptoms: Symptoms) {
+        if self.evidence.len() >= MAX_EVIDENCE {
+            self.evidence.clear();
+        }
+        let evidence = self.evidence.entry(suspects.clone()).or_default();
+        evidence.frozen = evidence.frozen + symptoms;
+    }
+
+    /// Adds a period after a freeze. Returns the slowdown that the suspects cause, once it is proved.
+    pub(super) fn note_thawed(&mut self, suspects: &Suspects, symptoms: Symptoms) -> Option<f64> {
+        let Evidence { frozen, thawed } = self.evidence.get_mut(suspects)?;
+        *thawed = *thawed + symptoms;
+        if !frozen.is_better_than(thawed) || thawed.sigmas_above(frozen) < PROOF_SIGMAS {
+            return None;
+        }
+        let slowdown = thawed.mean_latency() / frozen.mean_latency().max(f64::EPSILON);
+        *self = Self::default();
+        Some(slowdown.clamp(SLOWDOWNS.0, SLOWDOWNS.1))
+    }
+
+    pub(super) fn note_in_vain(&mut self, suspects: Suspects) {
+        self.tried.push(suspects);
+    }
+}

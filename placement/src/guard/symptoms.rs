@@ -1,0 +1,93 @@
+//! The measurements that show whether a service suffers.
+
+use std::ops::Add;
+
+/// A request is late if it takes longer than this part of the target. The guard thus acts before the target is missed.
+pub const LATE: f64 = 0.8;
+/// The share of late requests that puts a `p95` target at risk.
+const LATE_SHARE: f64 = 0.05;
+/// One late request may be chance.
+const MIN_LATE: f64 = 2.0;
+/// A service is stalled if it waits for a CPU for this part of its CPU time.
+const STALLED: f64 = 0.25;
+/// A service that uses fewer cores has too little work to be judged by its waits.
+const MIN_USE: f64 = 0.01;
+
+/// The measurements of a service, summed over some periods.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Symptoms {
+    /// The length of the periods in seconds.
+    pub seconds: f64,
+    /// The seconds for which its threads computed.
+    pub used: f64,
+    /// The seconds for which they waited for a CPU.
+    pub waited: f64,
+    /// Number of requests that were answered or are overdue. It is 0 without a `p95` target.
+    pub requests: f64,
+    /// Those among them that were [late](LATE).
+    pub late: f64,
+    /// The sum of their latencies in seconds.
+    pub latency: f64,
+}
+
+impl Add for Symptoms {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            seconds: self.seconds + other.seconds,
+            used: self.used + other.used,
+            waited: self.waited + other.waited,
+            requests: self.requests + other.requests,
+            late: self.late + other.late,
+            latency: self.latency + other.latency,
+        }
+    }
+}
+
+impl Symptoms {
+    pub(super) fn cores(&self) -> f64 {
+        self.used / self.seconds.max(f64::EPSILON)
+    }
+
+    pub(super) fn late_share(&self) -> f64 {
+        self.late / self.requests.max(1.0)
+    }
+
+    pub(super) fn mean_latency(&self) -> f64 {
+        self.latency / self.requests.max(1.0)
+    }
+
+    /// The time spent waiting for a CPU, relative to the CPU time.
+    pub(super) fn wait_share(&self) -> f64 {
+        self.waited / self.used.max(f64::EPSILON)
+    }
+
+    pub(super) fn is_late(&self) -> bool {
+        self.late >= MIN_LATE && self.late_share() > LATE_SHARE
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        self.cores() > MIN_USE
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.has_work() && self.wait_share() >= STALLED
+    }
+
+    /// Whether requests were answered, and at most half as many were late as `before`.
+    pub(super) fn is_better_than(&self, before: &Self) -> bool {
+        self.requests > 0.0 && self.late_share() <= before.late_share() / 2.0
+    }
+
+    /// The number of standard deviations by which more requests were late than in `other`.
+    pub(super) fn sigmas_above(&self, other: &Self) -> f64 {
+        // After Anscombe's transformation, the variance of a share depends only on the size of its sample.
+        let angle = |symptoms: &Self| {
+            let share = (symptoms.late + 0.375) / (symptoms.requests + 0.75);
+            2.0 * libm::asin(libm::sqrt(share.min(1.0)))
+        };
+        let variance = 1.0 / (self.requests + 0.5) + 1.0 / (other.requests + 0.5);
+        (angle(self) - angle(other)) / libm::sqrt(variance)
+    }
+}

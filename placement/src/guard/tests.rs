@@ -1,0 +1,232 @@
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha12Rng;
+
+use super::*;
+
+const WEB: ClassId = ClassId(1);
+const WRITER: ClassId = ClassId(2);
+const COMPILER: ClassId = ClassId(3);
+const SLEEPER: ClassId = ClassId(4);
+
+/// A host on which a writer, a compiler and an idle task run beside a service.
+struct Host {
+    guard: Guard,
+    rng: ChaCha12Rng,
+    requests: u32,
+    cores: f64,
+    has_writer: bool,
+    /// The share of late requests and the wait for a CPU, given the restraints of the writer and the compiler.
+    truth: fn([Option<Restraint>; 2]) -> (f64, f64),
+    /// The symptoms that the proxies have yet to report.
+    unreported: Symptoms,
+    actions: Vec<Action>,
+    late_periods: u32,
+}
+
+/// The part of its work that a class gets done on an otherwise idle host.
+fn activity(restraint: Option<Restraint>) -> f64 {
+    match restraint {
+        Some(restraint) if restraint.step() >= Step::Frozen => 0.0,
+        Some(restraint) => 1.0 / f64::from(1_u32 << restraint.level),
+        None => 1.0,
+    }
+}
+
+impl Host {
+    fn new(seed: u64, truth: fn([Option<Restraint>; 2]) -> (f64, f64)) -> Self {
+        Self {
+            guard: Guard::default(),
+            rng: ChaCha12Rng::seed_from_u64(seed),
+            requests: 30,
+            cores: 0.2,
+            has_writer: true,
+            truth,
+            unreported: Symptoms::default(),
+            actions: Vec::new(),
+            late_periods: 0,
+        }
+    }
+
+    fn restraint(&self, class: ClassId) -> Option<Restraint> {
+        Some(self.guard.restraint(class, Priority::Batch)?.1)
+    }
+
+    fn step_of(&self, class: ClassId) -> Option<Step> {
+        self.restraint(class).map(|it| it.step())
+    }
+
+    fn run(&mut self, periods: u32) {
+        for _ in 0..periods {
+            let restraints = [WRITER, COMPILER].map(|class| self.restraint(class));
+            let (share, waited) = (self.truth)(restraints);
+            let late = (0..self.requests).filter(|_| self.rng.random_bool(share));
+            let late = f64::from(u32::try_from(late.count()).unwrap());
+            self.late_periods += u32::from(share > 0.05);
+            let symptoms = Symptoms {
+                seconds: 1.0,
+                used: self.cores,
+                waited: self.cores * waited,
+                requests: self.requests.into(),
+                late,
+                latency: 0.01 * f64::from(self.requests) + 0.2 * late,
+            };
+            let service = Service {
+                class: WEB,
+                priority: Priority::Service,
+                symptoms: std::mem::replace(&mut self.unreported, symptoms),
+            };
+            let neighbour = |class, cores: f64, disk: f64| Neighbour {
+                class,
+                priority: Priority::Batch,
+                tasks: 1,
+                cores: Some(cores * activity(self.restraint(class))),
+                disk: disk * activity(self.restraint(class)),
+            };
+            let neighbours = [
+                neighbour(WRITER, 0.04, 80e6),
+                neighbour(COMPILER, 1.0, 1e6),
+                neighbour(SLEEPER, 0.0, 0.0),
+            ];
+            let actions = self
+                .guard
+                .step(&[service], &neighbours[usize::from(!self.has_writer)..]);
+            self.actions.extend(actions.into_iter().map(|it| it.1));
+        }
+    }
+
+    fn blamed(&self) -> Vec<ClassId> {
+        let blamed = self.actions.iter().filter_map(|action| match action {
+            Action::Blame(class, _) => Some(*class),
+            _ => None,
+        });
+        let mut blamed: Vec<_> = blamed.collect();
+        blamed.dedup();
+        blamed
+    }
+
+    fn freezes(&self) -> usize {
+        let is_freeze = |action: &&Action| matches!(action, Action::Freeze(..));
+        self.actions.iter().filter(is_freeze).count()
+    }
+}
+
+#[test]
+fn a_writer_is_proved_limited_as_little_as_needed_and_released_when_it_is_harmless() {
+    let mut host = Host::new(1, |[writer, _]| {
+        (if activity(writer) > 0.25 { 0.6 } else { 0.0 }, 0.0)
+    });
+    host.run(12);
+    assert_eq!(host.blamed(), [WRITER]);
+    assert_eq!(host.step_of(WRITER), Some(Step::DiskLimit));
+    host.run(3_600);
+    assert!(host.late_periods < 40, "{}", host.late_periods);
+    assert_eq!(host.restraint(WRITER).map(|it| it.level), Some(2));
+    assert!(host.step_of(COMPILER) <= Some(Step::Weight));
+    assert_eq!(host.freezes(), 1);
+    host.truth = |_| (0.0, 0.0);
+    host.run(2_400);
+    assert_eq!(host.step_of(WRITER), None);
+}
+
+#[test]
+fn a_lower_weight_that_ends_the_wait_for_a_cpu_names_the_busy_class_and_limits_nothing() {
+    let mut host = Host::new(1, |[_, compiler]| match compiler {
+        None => (0.5, 2.0),
+        Some(_) => (0.0, 0.0),
+    });
+    host.run(3);
+    assert_eq!(host.step_of(COMPILER), Some(Step::Weight));
+    host.run(600);
+    assert_eq!((host.blamed(), host.freezes()), (vec![COMPILER], 0));
+}
+
+#[test]
+fn a_service_that_is_slow_by_itself_gets_nobody_blamed_and_few_frozen() {
+    let mut wrongly_blamed = 0;
+    for seed in 0..40 {
+        let mut host = Host::new(seed, |_| (0.1, 0.0));
+        host.run(1_800);
+        wrongly_blamed += host.blamed().len();
+        assert!(host.freezes() < 60, "{} freezes", host.freezes());
+    }
+    assert!(wrongly_blamed <= 1, "{wrongly_blamed}");
+}
+
+#[test]
+fn a_new_neighbour_is_probed_during_the_pause_after_fruitless_rounds() {
+    let mut host = Host::new(1, |_| (0.1, 0.0));
+    host.has_writer = false;
+    host.run(400);
+    host.has_writer = true;
+    host.truth = |[writer, _]| (0.1 + 0.8 * activity(writer).floor(), 0.0);
+    host.run(25);
+    assert_eq!(host.blamed(), [WRITER]);
+}
+
+#[test]
+fn a_service_with_few_requests_finds_its_neighbour_by_several_probes() {
+    let mut host = Host::new(1, |[writer, _]| (0.7 * activity(writer).floor(), 0.0));
+    host.requests = 1;
+    host.run(400);
+    assert_eq!(host.blamed(), [WRITER]);
+}
+
+#[test]
+fn two_classes_that_each_suffice_are_limited_together_and_neither_is_blamed() {
+    let mut host = Host::new(1, |restraints| {
+        let most = restraints.map(activity).into_iter().fold(0.0, f64::max);
+        (if most > 0.25 { 0.6 } else { 0.0 }, 0.0)
+    });
+    host.run(25);
+    let steps = [WRITER, COMPILER, SLEEPER].map(|class| host.step_of(class));
+    let expected = [Step::DiskLimit, Step::DiskLimit, Step::Weight].map(Some);
+    assert_eq!((steps, host.blamed()), (expected, vec![]));
+}
+
+#[test]
+fn a_class_is_evicted_only_if_freezing_it_is_the_only_help() {
+    let mut host = Host::new(1, |[writer, _]| (0.6 * activity(writer).ceil(), 0.0));
+    host.run(70);
+    assert_eq!(host.actions.last(), Some(&Action::Evict(WRITER)));
+    assert_eq!(host.step_of(WRITER), Some(Step::Evicted));
+    host.run(300);
+    assert!(host.step_of(WRITER) < Some(Step::Evicted));
+}
+
+#[test]
+fn limits_end_when_even_a_freeze_does_not_help() {
+    let mut host = Host::new(1, |[writer, _]| (0.6 * activity(writer).floor(), 0.0));
+    host.run(12);
+    assert_eq!(host.step_of(WRITER), Some(Step::DiskLimit));
+    host.truth = |_| (0.9, 0.0);
+    host.run(35);
+    assert_eq!(host.restraint(WRITER).map(|it| it.level), Some(0));
+    assert!(!host.actions.contains(&Action::Evict(WRITER)));
+}
+
+#[test]
+fn limits_pause_while_the_load_is_low_and_return_without_a_probe() {
+    let noisy = |[writer, _]: [Option<Restraint>; 2]| (0.6 * activity(writer).floor(), 0.0);
+    let mut host = Host::new(1, noisy);
+    host.run(16);
+    assert_eq!(host.step_of(WRITER), Some(Step::DiskLimit));
+    (host.cores, host.truth) = (0.03, |_| (0.0, 0.0));
+    host.run(4);
+    assert_eq!(host.step_of(WRITER), Some(Step::Weight));
+    (host.cores, host.truth) = (0.2, noisy);
+    host.run(3);
+    assert_eq!(
+        (host.step_of(WRITER), host.freezes()),
+        (Some(Step::DiskLimit), 1)
+    );
+}
+
+#[test]
+fn restraints_end_with_their_service_and_spare_its_priority() {
+    let mut host = Host::new(1, |_| (0.5, 2.0));
+    host.run(4);
+    assert!(host.guard.restraint(COMPILER, Priority::Service).is_none());
+    assert!(host.restraint(COMPILER).is_some());
+    host.guard.step(&[], &[]);
+    assert!(host.restraint(COMPILER).is_none());
+}

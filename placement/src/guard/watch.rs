@@ -1,0 +1,468 @@
+//! The controller for one service: it tightens the restraints of the neighbours quickly, and relaxes them slowly.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use starling_sorted::{SortedMap, SortedSet};
+
+use super::probe::{Probes, Suspects};
+use super::{Action, Disturbance, Neighbour, Restraint, Service, Symptoms};
+use crate::classes::ClassId;
+use crate::priority::Priority;
+
+/// The periods that pass before the reports of the proxies show the effect of a change, and the same if a service or a
+/// disk must first work off its queue.
+const LAG: u32 = 2;
+const LONG_LAG: u32 = 6;
+/// The periods after that lag in which the effect is measured.
+const TRIAL_PERIODS: u32 = 2;
+/// A service is judged by its last periods: at least the first number, and up to the second until they have
+/// [`ENOUGH_REQUESTS`].
+const MIN_WINDOW: usize = 2;
+const MAX_WINDOW: usize = 10;
+const ENOUGH_REQUESTS: f64 = 20.0;
+/// Maximum number of periods in which a relapse is awaited after a freeze.
+const RELAPSE_PERIODS: u32 = 4;
+/// The levels by which limits are tightened while a target stays at risk, and after a proof.
+const LEVELS_PER_STEP: u32 = 2;
+const LEVELS_AFTER_PROOF: u32 = 4;
+/// The calm periods after which a limit is doubled, or the weight restored. Each relapse doubles them, up to the maximum.
+const FIRST_HOLD: u32 = 10;
+const WEIGHT_HOLD: u32 = 60;
+const MAX_HOLD: u32 = 640;
+/// A relapse within this many periods after the lag is attributed to the last relaxation.
+const RELAXATION_PERIODS: u32 = 6;
+/// Limits are lifted at once when the CPU use of the service has fallen by this factor.
+const LOAD_FALL: f64 = 3.0;
+/// The periods between two rounds of probes that find nothing. They grow fourfold, up to [`MAX_HOLD`].
+const FIRST_PAUSE: u32 = 10;
+/// A class is evicted when only freezing it has helped this many times in a row.
+const MAX_FREEZES: u32 = 5;
+/// The periods for which the host then refuses it.
+const EVICTION_PERIODS: u32 = 300;
+/// A class that uses fewer cores is not blamed for a service's wait for a CPU.
+const BUSY_CORES: f64 = 0.2;
+/// A class that was busy for this many calm periods is blamed only if no other class is.
+const HARMLESS_PERIODS: u32 = 8;
+
+/// A change whose effect is being measured.
+#[derive(Clone, Debug)]
+struct Trial {
+    kind: TrialKind,
+    suspects: Suspects,
+    before: Symptoms,
+    /// The periods since the change, and the symptoms of those after the lag.
+    age: u32,
+    after: Symptoms,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum TrialKind {
+    /// The suspects have got the lowest weight.
+    Weight,
+    /// They are frozen in order to find the cause.
+    Probe,
+    /// They run again after a probe in which the service recovered.
+    Thaw,
+    /// They are frozen because their tightest limits are not enough.
+    Relief,
+}
+
+/// A restrained class.
+#[derive(Clone, Copy, Debug, Default)]
+struct Restrained {
+    restraint: Restraint,
+    /// The calm periods since its last change, and the number of relapses after its relaxations.
+    calm: u32,
+    relapses: u32,
+    /// The periods for which it stays evicted.
+    evicted_for: u32,
+    /// The cores that the service used when the limits were last tightened.
+    load: f64,
+    /// The level that it had before the load fell, and gets again when the service is at risk.
+    suspended: u32,
+}
+
+impl Restrained {
+    fn hold(&self) -> u32 {
+        let first = match self.restraint.level {
+            0 => WEIGHT_HOLD,
+            _ => FIRST_HOLD,
+        };
+        (first << self.relapses.min(MAX_HOLD.ilog2())).min(MAX_HOLD)
+    }
+}
+
+/// The state of the guard for one service.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Watch {
+    priority: Priority,
+    /// The periods since the last change took effect, newest first.
+    recent: VecDeque<Symptoms>,
+    /// Whether short freezes have shown nothing, so that changes get more time.
+    recovers_slowly: bool,
+    /// The periods until the last change takes effect.
+    settling: u32,
+    held: SortedMap<ClassId, Restrained>,
+    trial: Option<Trial>,
+    probes: Probes,
+    /// The classes that a probe on this host has proved noisy.
+    proved: SortedSet<ClassId>,
+    /// The calm periods in which each present class was busy and not restrained.
+    harmless: SortedMap<ClassId, u32>,
+    /// The class that was relaxed last, its state before, and the periods for which a relapse is attributed to that.
+    relaxed: Option<(ClassId, Restrained, u32)>,
+    /// The periods until the next round of probes, and the length of that pause. New suspects need not wait for it.
+    pause: u32,
+    last_pause: u32,
+    /// Number of periods since the service was last at risk.
+    calm: u32,
+    /// Number of reliefs since a limit last sufficed.
+    freezes: u32,
+}
+
+impl Watch {
+    pub(super) fn restraint(&self, class: ClassId, priority: Priority) -> Option<Restraint> {
+        let held = self.held.get(&class).filter(|_| priority < self.priority)?;
+        let mut restraint = held.restraint;
+        restraint.is_evicted = held.evicted_for > 0;
+        restraint.is_frozen = self.trial.as_ref().is_some_and(|trial| {
+            matches!(trial.kind, TrialKind::Probe | TrialKind::Relief)
+                && trial.suspects.contains(&class)
+        });
+        Some(restraint)
+    }
+
+    pub(super) fn is_probing(&self) -> bool {
+        let trial = self.trial.as_ref();
+        trial.is_some_and(|trial| trial.kind != TrialKind::Weight)
+    }
+
+    pub(super) fn disturbance(&self) -> Disturbance {
+        if self.held.values().any(|held| held.restraint.level > 0) {
+            Disturbance::Proved
+        } else if self.is_probing() {
+            Disturbance::Suspected
+        } else {
+            Disturbance::Unknown
+        }
+    }
+
+    /// Evaluates one period. `neighbours` have a lower priority than the service.
+    pub(super) fn step(
+        &mut self,
+        service: &Service,
+        neighbours: &[Neighbour],
+        may_freeze: bool,
+    ) -> Vec<Action> {
+        self.priority = service.priority;
+        self.advance(service.symptoms);
+        if let Some(trial) = self.trial.take() {
+            return self.continue_trial(trial, service.symptoms, neighbours);
+        }
+        let Some(symptoms) = self.window() else {
+            return Vec::new();
+        };
+        if !symptoms.is_late() && !symptoms.is_stalled() {
+            self.note_harmless(neighbours, service.symptoms);
+            self.suspend_limits(symptoms);
+            self.relax();
+            return Vec::new();
+        }
+        self.calm = 0;
+        if self.undo_relaxation() || self.lower_weights(neighbours, symptoms) {
+            return Vec::new();
+        }
+        if !symptoms.is_late() {
+            // A wait for a CPU is only a reason to keep the weights.
+            self.relax_limits();
+            return Vec::new();
+        }
+        self.held.values_mut().for_each(|held| held.calm = 0);
+        let freeze = self.tighten(neighbours, symptoms, may_freeze);
+        let duration = Duration::from_secs((self.lag() + TRIAL_PERIODS).into());
+        Vec::from_iter(freeze.map(|classes| Action::Freeze(classes, duration)))
+    }
+
+    fn advance(&mut self, symptoms: Symptoms) {
+        if self.settling == 0 {
+            self.recent.truncate(MAX_WINDOW - 1);
+            self.recent.push_front(symptoms);
+        }
+        self.settling = self.settling.saturating_sub(1);
+        if self.pause == 1 {
+            self.probes.begin_round();
+        }
+        self.pause = self.pause.saturating_sub(1);
+        for held in self.held.values_mut() {
+            held.evicted_for = held.evicted_for.saturating_sub(1);
+        }
+        self.relaxed = self
+            .relaxed
+            .and_then(|(class, held, left)| Some((class, held, left.checked_sub(1)?)));
+    }
+
+    /// The symptoms by which the service is judged now.
+    fn window(&self) -> Option<Symptoms> {
+        let mut sum = Symptoms::default();
+        for (count, period) in self.recent.iter().enumerate() {
+            let has_enough = sum.requests >= ENOUGH_REQUESTS || sum.is_stalled();
+            if count >= MIN_WINDOW && has_enough {
+                break;
+            }
+            sum = sum + *period;
+        }
+        (self.recent.len() >= MIN_WINDOW).then_some(sum)
+    }
+
+    const fn lag(&self) -> u32 {
+        if self.recovers_slowly { LONG_LAG } else { LAG }
+    }
+
+    /// Forgets the symptoms from before a change.
+    fn settle(&mut self) {
+        self.recent.clear();
+        self.settling = self.lag();
+    }
+
+    fn begin_trial(&mut self, kind: TrialKind, suspects: Suspects, before: Symptoms) {
+        self.settle();
+        self.trial = Some(Trial {
+            kind,
+            suspects,
+            before,
+            age: 0,
+            after: Symptoms::default(),
+        });
+    }
+
+    /// Gives all neighbours the lowest weight. Returns whether that may help.
+    fn lower_weights(&mut self, neighbours: &[Neighbour], symptoms: Symptoms) -> bool {
+        let is_new = |neighbour: &&Neighbour| !self.held.contains_key(&neighbour.class);
+        let new: Vec<&Neighbour> = neighbours.iter().filter(is_new).collect();
+        self.held
+            .extend(new.iter().map(|it| (it.class, Restrained::default())));
+        if !symptoms.is_stalled() || !new.iter().any(|it| it.is_active()) {
+            return false;
+        }
+        let busy = new.iter().filter(|it| is_busy(it)).map(|it| it.class);
+        let is_harmless = |class: &ClassId| self.harmless.get(class) >= Some(&HARMLESS_PERIODS);
+        let (harmless, others): (Suspects, Suspects) = busy.partition(is_harmless);
+        let suspects = if others.is_empty() { harmless } else { others };
+        self.begin_trial(TrialKind::Weight, suspects, symptoms);
+        true
+    }
+
+    fn note_harmless(&mut self, neighbours: &[Neighbour], period: Symptoms) {
+        self.harmless
+            .retain(|class, _| neighbours.iter().any(|it| it.class == *class));
+        if !period.has_work() || period.is_stalled() {
+            return;
+        }
+        for neighbour in neighbours.iter().filter(|it| is_busy(it)) {
+            if !self.held.contains_key(&neighbour.class) {
+                let periods = self.harmless.entry(neighbour.class).or_default();
+                *periods = periods.saturating_add(1);
+            }
+        }
+    }
+
+    /// Takes the next step against the noisy classes, or looks for them. Returns the classes to freeze.
+    fn tighten(
+        &mut self,
+        neighbours: &[Neighbour],
+        symptoms: Symptoms,
+        may_freeze: bool,
+    ) -> Option<Suspects> {
+        let restraint = |it: &Neighbour| self.held.get(&it.class).map(|held| held.restraint);
+        let is_culprit = |it: &&Neighbour| {
+            let suspended = self.held.get(&it.class).map_or(0, |held| held.suspended);
+            let is_known = self.proved.contains(&it.class) || suspended > 0;
+            restraint(it).is_some_and(|restraint| restraint.level > 0)
+                || (is_known && it.is_active())
+        };
+        let culprits: Vec<&Neighbour> = neighbours.iter().filter(is_culprit).collect();
+        let is_tightest = |it: &&Neighbour| restraint(it).is_some_and(|it| it.is_tightest());
+        if !culprits.iter().all(is_tightest) {
+            self.limit(&culprits, LEVELS_PER_STEP, symptoms);
+            return None;
+        }
+        if !may_freeze {
+            return None;
+        }
+        let (kind, suspects) = if !culprits.is_empty() {
+            let classes = culprits.iter().map(|it| it.class);
+            (TrialKind::Relief, classes.collect())
+        } else if let Some(suspects) = self.probes.next(neighbours, symptoms.is_stalled()) {
+            (TrialKind::Probe, suspects)
+        } else {
+            if self.pause == 0 && neighbours.iter().any(Neighbour::is_active) {
+                self.last_pause = (4 * self.last_pause).clamp(FIRST_PAUSE, MAX_HOLD);
+                self.pause = self.last_pause;
+                self.recovers_slowly = true;
+            }
+            return None;
+        };
+        self.begin_trial(kind, suspects.clone(), symptoms);
+        Some(suspects)
+    }
+
+    fn limit(&mut self, culprits: &[&Neighbour], levels: u32, symptoms: Symptoms) {
+        for culprit in culprits {
+            let held = self.held.entry(culprit.class).or_default();
+            let levels = levels.max(std::mem::take(&mut held.suspended));
+            held.restraint.tighten(levels, culprit);
+            held.load = symptoms.cores();
+        }
+        self.settle();
+    }
+
+    fn continue_trial(
+        &mut self,
+        mut trial: Trial,
+        symptoms: Symptoms,
+        neighbours: &[Neighbour],
+    ) -> Vec<Action> {
+        trial.age += 1;
+        let lag = self.lag();
+        let is_over = trial.age == lag + TRIAL_PERIODS;
+        if trial.age > lag {
+            trial.after = trial.after + symptoms;
+        }
+        if trial.kind == TrialKind::Thaw
+            && trial.age > lag
+            && let Some(slowdown) = self.probes.note_thawed(&trial.suspects, symptoms)
+        {
+            return self.on_proof(&trial, slowdown, neighbours);
+        }
+        match trial.kind {
+            TrialKind::Thaw if trial.age == lag + RELAPSE_PERIODS => {
+                self.probes.note_in_vain(trial.suspects);
+            }
+            TrialKind::Weight if is_over => return blame_for_waits(&trial),
+            TrialKind::Probe if is_over => self.end_probe(trial),
+            TrialKind::Relief if is_over => return self.end_relief(trial),
+            _ => self.trial = Some(trial),
+        }
+        Vec::new()
+    }
+
+    fn end_probe(&mut self, trial: Trial) {
+        self.probes.note_frozen(&trial.suspects, trial.after);
+        if trial.after.is_better_than(&trial.before) {
+            self.begin_trial(TrialKind::Thaw, trial.suspects, trial.before);
+        } else {
+            self.probes.note_in_vain(trial.suspects);
+        }
+    }
+
+    /// Limits the suspects. Only a single class is blamed, because a group may include innocent ones.
+    fn on_proof(&mut self, trial: &Trial, slowdown: f64, neighbours: &[Neighbour]) -> Vec<Action> {
+        let suspects = &trial.suspects[..];
+        let culprits = neighbours.iter().filter(|it| suspects.contains(&it.class));
+        self.limit(&Vec::from_iter(culprits), LEVELS_AFTER_PROOF, trial.before);
+        self.last_pause = 0;
+        let &[class] = suspects else {
+            return Vec::new();
+        };
+        self.proved.retain(|class| self.held.contains_key(class));
+        self.proved.insert(class);
+        vec![Action::Blame(class, slowdown)]
+    }
+
+    /// Releases the suspects if even a freeze has not helped, and evicts them if nothing else does.
+    fn end_relief(&mut self, trial: Trial) -> Vec<Action> {
+        let has_helped = trial.after.is_better_than(&trial.before);
+        self.freezes = if has_helped { self.freezes + 1 } else { 0 };
+        let evicts = self.freezes >= MAX_FREEZES;
+        for class in &trial.suspects {
+            let held = self.held.entry(*class).or_default();
+            if !has_helped {
+                *held = Restrained::default();
+                self.proved.remove(class);
+            } else if evicts {
+                held.evicted_for = EVICTION_PERIODS;
+            }
+        }
+        if !has_helped {
+            self.probes.note_in_vain(trial.suspects);
+            return Vec::new();
+        }
+        self.settle();
+        let evicted = trial.suspects.into_iter().filter(|_| evicts);
+        evicted.map(Action::Evict).collect()
+    }
+
+    /// Takes back the last relaxation, if it was recent. Returns whether it was.
+    fn undo_relaxation(&mut self) -> bool {
+        let Some((class, mut held, _)) = self.relaxed.take() else {
+            return false;
+        };
+        (held.calm, held.relapses) = (0, held.relapses + 1);
+        self.held.insert(class, held);
+        self.settle();
+        true
+    }
+
+    /// Lifts the limits that were set at a much higher load, because they may be needed only near the peak.
+    fn suspend_limits(&mut self, symptoms: Symptoms) {
+        for held in self.held.values_mut() {
+            let is_limited = held.restraint.level > 0 && held.evicted_for == 0;
+            if is_limited && symptoms.cores() < held.load / LOAD_FALL {
+                held.suspended = std::mem::take(&mut held.restraint.level);
+                self.relaxed = None;
+            }
+        }
+    }
+
+    /// Counts a calm period, and relaxes one class whose turn has come.
+    fn relax(&mut self) {
+        self.calm = self.calm.saturating_add(1);
+        if self.calm == MAX_HOLD {
+            (self.probes, self.last_pause) = (Probes::default(), 0);
+            self.recovers_slowly &= !self.held.is_empty();
+        }
+        self.relax_among(|_| true);
+    }
+
+    fn relax_limits(&mut self) {
+        self.relax_among(|held| held.restraint.level > 0);
+        self.relaxed = None;
+    }
+
+    fn relax_among(&mut self, is_selected: fn(&Restrained) -> bool) {
+        let periods = self.lag() + RELAXATION_PERIODS;
+        let selected = self.held.iter_mut();
+        let selected = selected.filter(|(_, held)| is_selected(held) && held.evicted_for == 0);
+        let due = selected.filter_map(|(class, held)| {
+            held.calm += 1;
+            Some((held.calm.checked_sub(held.hold())?, *class, held))
+        });
+        let due = due.max_by_key(|(overdue, ..)| *overdue);
+        let Some((_, class, held)) = due.filter(|_| self.relaxed.is_none()) else {
+            return;
+        };
+        self.relaxed = Some((class, *held, periods));
+        self.freezes = 0;
+        held.calm = 0;
+        match held.restraint.level.checked_sub(1) {
+            Some(level) => held.restraint.level = level,
+            None => drop(self.held.remove(&class)),
+        }
+    }
+}
+
+fn is_busy(neighbour: &Neighbour) -> bool {
+    neighbour.cores >= Some(BUSY_CORES)
+}
+
+/// Blames the busy classes if their lower weight has halved the service's wait for a CPU.
+fn blame_for_waits(trial: &Trial) -> Vec<Action> {
+    let (before, after) = (trial.before.wait_share(), trial.after.wait_share());
+    let has_helped = trial.after.has_work() && after <= before / 2.0;
+    let blamed = trial.suspects.iter().filter(|_| has_helped);
+    let slowdown = (1.0 + before) / (1.0 + after);
+    blamed
+        .map(|class| Action::Blame(*class, slowdown))
+        .collect()
+}
