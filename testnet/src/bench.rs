@@ -4,6 +4,7 @@
 
 mod best_effort;
 pub(crate) mod classes;
+mod colocate;
 mod costs;
 pub(crate) mod error;
 pub(crate) mod host;
@@ -82,6 +83,8 @@ enum Suite {
     Targets(targets::Args),
     /// Run unmodified programs on real daemons, with learning and with placement by load
     Real(real::Args),
+    /// Fill machines with batch work beside services with latency targets, with the guard and with its rivals
+    Colocate(colocate::Args),
 }
 
 /// A part of the benchmark.
@@ -196,6 +199,7 @@ pub(crate) fn main(args: Args) -> ExitCode {
         Some(Suite::Sharing(args)) => return sharing::main(&args),
         Some(Suite::Targets(args)) => return targets::main(&args),
         Some(Suite::Real(args)) => return run_until_interrupted("bench", real::run(&args)),
+        Some(Suite::Colocate(args)) => return run_until_interrupted("bench", colocate::run(&args)),
         None => {}
     }
     run_until_interrupted("bench", async {

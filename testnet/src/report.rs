@@ -32,7 +32,7 @@ pub mod progress {
 pub use measures::{Measures, measure};
 pub use names::{Name, named, names};
 pub use parallel::parallel;
-pub use plot::PlotError;
+pub use plot::{PlotError, plot_over_time};
 pub use run::{Distribution, Facts, Mark, Run};
 pub use sweep::Sweep;
 pub use write::ReportError;

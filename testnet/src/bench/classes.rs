@@ -305,24 +305,30 @@ impl Drop for Group {
 impl Cluster {
     /// Starts the cluster, passing `flags` to each daemon.
     pub(crate) async fn start(exe: &Path, flags: &[&str]) -> Result<Self, BenchError> {
-        Self::start_with(exe, flags, &[]).await
+        Self::start_with(exe, flags, &[], "").await
     }
 
-    /// Like [`Self::start`], with further flags for the first machine.
+    /// Like [`Self::start`], with further flags for the first machine, and shell lines to run before each daemon.
     pub(crate) async fn start_with(
         exe: &Path,
         flags: &[&str],
         first: &[&str],
+        setup: &str,
     ) -> Result<Self, BenchError> {
         let dir = tempfile::Builder::new()
             .prefix("starling-bench-")
             .tempdir()
             .map_err(BenchError::io("cannot create a temporary directory"))?;
         let on_core = |core, setup: &str| pinned_daemon(exe, dir.path(), core, setup);
-        let smaller = format!("name={}\n{SMALLER}", group_of(dir.path()));
+        let smaller = format!("{setup}name={}\n{SMALLER}", group_of(dir.path()));
         let flags = [flags, &["--no-containers", "--no-vms"]].concat();
-        let mut fleet =
-            Fleet::start(&on_core(0, "")?, dir.path(), 1, &[&flags, first].concat()).await?;
+        let mut fleet = Fleet::start(
+            &on_core(0, setup)?,
+            dir.path(),
+            1,
+            &[&flags, first].concat(),
+        )
+        .await?;
         fleet.set_flags(&flags);
         fleet.set_program(&on_core(1, &smaller)?);
         fleet.add().await?;

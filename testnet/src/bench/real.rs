@@ -3,7 +3,7 @@
 //! Each run has a new cluster of two machines with one core each. Runs with and without learning alternate.
 
 mod batch;
-mod lab;
+pub(super) mod lab;
 mod neighbours;
 mod services;
 
@@ -12,13 +12,24 @@ use std::process::ExitCode;
 
 use clap::ValueEnum;
 
-use self::lab::Lab;
+use self::lab::{Lab, Setup};
 use super::targets::table::{Bound, Table, Unit, interval, mean};
 use super::{BenchError, find_exe};
 use crate::commands::FAILED;
 
 /// Learning may be this many times worse than placement by load, beyond the noise.
 const MAX_LOSS: f64 = 1.05;
+const PROGRAMS: [&str; 9] = [
+    "bash",
+    "taskset",
+    "setpriv",
+    "xz",
+    "ffmpeg",
+    "gunicorn",
+    "redis-server",
+    "redis-cli",
+    "pgbench",
+];
 
 /// Options of the benchmark with real programs.
 #[derive(clap::Args)]
@@ -172,7 +183,12 @@ pub(crate) async fn run(args: &Args) -> Result<ExitCode, BenchError> {
                     args.rounds,
                     if learns { "learning" } else { "by load" }
                 );
-                let lab = Lab::start(&exe, learns, u64::from(args.seed) + round).await?;
+                let setup = Setup {
+                    learns,
+                    has_guard: true,
+                    programs: &PROGRAMS,
+                };
+                let lab = Lab::start(&exe, setup, u64::from(args.seed) + round).await?;
                 let figures = Box::pin(part.run(&lab)).await;
                 lab.stop().await;
                 runs[usize::from(!learns)].push(figures?);

@@ -11,9 +11,9 @@
 //! | `table` | results and aims |
 
 mod autoscalers;
-mod cluster;
+pub(super) mod cluster;
 mod finish;
-mod inputs;
+pub(super) mod inputs;
 pub(crate) mod live;
 mod quasar;
 mod service;

@@ -11,7 +11,7 @@ use plotters::prelude::{
 use plotters::style::{Color, IntoFont, IntoTextStyle};
 
 use super::curves::Point;
-use super::ink::{AXIS, GRID, MARK, color};
+use super::ink::{AXIS, GRID, MARK, color, whole};
 use super::stats::Estimate;
 
 /// Nearly twice the displayed size, because coordinates are integers.
@@ -55,6 +55,21 @@ pub(super) struct Intervals<'a> {
     pub x: &'a str,
     /// By policy: its name, the mean, and each seed's value.
     pub rows: Vec<(String, Estimate, Vec<f64>)>,
+}
+
+/// A standalone plot of named lines over the time in seconds. It is empty without points.
+pub fn plot_over_time(y: &str, lines: Vec<(&str, Vec<(f64, f64)>)>) -> Result<String, PlotError> {
+    let (names, points): (Vec<_>, Vec<_>) = lines.into_iter().unzip();
+    let curves = Curves {
+        x: "time, s",
+        y,
+        log: false,
+        lines: points.into_iter().enumerate().collect(),
+        marks: &[],
+        intervals: Vec::new(),
+    };
+    let svg = curves.svg()?;
+    Ok(svg.map_or_else(String::new, |svg| whole(&svg, &names)))
 }
 
 impl Curves<'_> {

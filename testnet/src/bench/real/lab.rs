@@ -17,21 +17,11 @@ use crate::bench::sharing::quantile;
 use crate::bench::world::{ensure_succeeded, find_program, free_address};
 
 const JOB_TIMEOUT: Duration = Duration::from_secs(600);
-const PROGRAMS: [&str; 9] = [
-    "bash",
-    "taskset",
-    "setpriv",
-    "xz",
-    "ffmpeg",
-    "gunicorn",
-    "redis-server",
-    "redis-cli",
-    "pgbench",
-];
 /// The application of gunicorn, which waits as for a database.
 const APP: &str = "import time\ndef app(_, start):\n    time.sleep(0.2)\n    start('200 OK', [])\n    return [b'ok']\n";
 pub(super) const GUNICORN: &str = "exec gunicorn -w 2 -b 127.0.0.1:$STARLING_PORT app:app";
-pub(super) const REDIS: &str = "exec redis-server --bind 127.0.0.1 --port $STARLING_PORT --save ''";
+pub(in crate::bench) const REDIS: &str =
+    "exec redis-server --bind 127.0.0.1 --port $STARLING_PORT --save ''";
 /// Encodes a test picture. The seconds of video follow.
 pub(super) const FFMPEG: &str =
     "ffmpeg -nostdin -v error -f lavfi -i testsrc=s=1280x720 -c:v mpeg4 -f null -t";
@@ -40,9 +30,17 @@ const ADDRESS: &str = "-h ${S%:*} -p ${S##*:}";
 /// The rows that a query of more than 10 ms counts.
 pub(super) const LONG_QUERY: u32 = 100_000;
 
-pub(super) struct Lab {
-    pub(super) cluster: Cluster,
-    pub(super) ingress: SocketAddr,
+/// The daemons of a run, and the programs that it needs besides PostgreSQL.
+#[derive(Clone, Copy)]
+pub(in crate::bench) struct Setup {
+    pub(in crate::bench) learns: bool,
+    pub(in crate::bench) has_guard: bool,
+    pub(in crate::bench) programs: &'static [&'static str],
+}
+
+pub(in crate::bench) struct Lab {
+    pub(in crate::bench) cluster: Cluster,
+    pub(in crate::bench) ingress: SocketAddr,
     pub(super) seed: u64,
     pub(super) learns: bool,
     /// The directory of PostgreSQL's server programs.
@@ -51,16 +49,16 @@ pub(super) struct Lab {
     dir: TempDir,
 }
 
-pub(super) async fn pause(seconds: u64) {
+pub(in crate::bench) async fn pause(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
 /// The keys of a job on one machine.
-pub(super) fn on(node: usize) -> Value {
+pub(in crate::bench) fn on(node: usize) -> Value {
     json!({ "constraints": [format!("name=node-{node}")] })
 }
 
-pub(super) fn merged(mut keys: Value, more: &Value) -> Value {
+pub(in crate::bench) fn merged(mut keys: Value, more: &Value) -> Value {
     for (key, value) in more.as_object().into_iter().flatten() {
         keys[key] = value.clone();
     }
@@ -91,11 +89,16 @@ fn find_postgres() -> Option<PathBuf> {
 }
 
 impl Lab {
-    pub(super) async fn start(exe: &Path, learns: bool, seed: u64) -> Result<Self, BenchError> {
+    pub(in crate::bench) async fn start(
+        exe: &Path,
+        setup: Setup,
+        seed: u64,
+    ) -> Result<Self, BenchError> {
+        let learns = setup.learns;
         let missing = |name: &str| {
             BenchError::Wrong(format!("{name} is required; install it and add it to PATH"))
         };
-        for name in PROGRAMS {
+        for name in setup.programs {
             find_program(name).ok_or_else(|| missing(name))?;
         }
         let postgres = find_postgres().ok_or_else(|| missing("initdb"))?;
@@ -125,6 +128,11 @@ impl Lab {
                 &["--placement", "load"]
             },
             &first,
+            if setup.has_guard {
+                ""
+            } else {
+                "export STARLING_TEST_NO_GUARD=1\n"
+            },
         )
         .await?;
         if !cluster.has_distinct_platforms().await? {
@@ -142,20 +150,20 @@ impl Lab {
         })
     }
 
-    pub(super) async fn stop(self) {
+    pub(in crate::bench) async fn stop(self) {
         self.cluster.stop().await;
     }
 
-    pub(super) fn client(&self) -> &Client {
+    pub(in crate::bench) fn client(&self) -> &Client {
         self.cluster.client()
     }
 
-    pub(super) fn file(&self, name: &str) -> PathBuf {
+    pub(in crate::bench) fn file(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
     /// Submits a shell script as a job whose class is its name.
-    pub(super) async fn submit(
+    pub(in crate::bench) async fn submit(
         &self,
         name: &str,
         script: &str,
@@ -184,7 +192,7 @@ impl Lab {
     }
 
     /// Runs a job until it has succeeded.
-    pub(super) async fn run(
+    pub(in crate::bench) async fn run(
         &self,
         name: &str,
         script: &str,
@@ -198,7 +206,7 @@ impl Lab {
     }
 
     /// Starts a service, and waits until it is ready.
-    pub(super) async fn serve(
+    pub(in crate::bench) async fn serve(
         &self,
         name: &str,
         script: &str,
@@ -214,7 +222,11 @@ impl Lab {
     }
 
     /// Starts PostgreSQL with an empty database. It refuses to run as root.
-    pub(super) async fn postgres(&self, name: &str, keys: &Value) -> Result<String, BenchError> {
+    pub(in crate::bench) async fn postgres(
+        &self,
+        name: &str,
+        keys: &Value,
+    ) -> Result<String, BenchError> {
         let run = format!(
             "setpriv --reuid=65534 --regid=65534 --clear-groups '{}'",
             self.postgres.display()

@@ -14,16 +14,16 @@ use starling_testnet::truth::Truth;
 use starling_wire::{JobId, JobSpec, NodeId, PerformanceTarget, Sizing, Time};
 
 /// Seconds from the placement of a task until it is ready.
-pub(super) const START: f64 = 10.0;
+pub(in crate::bench) const START: f64 = 10.0;
 /// The factor by which gossip is slowed to shorten a run in which no node fails.
 pub(super) const SLOW_GOSSIP: u32 = 5;
 /// The range of `cpu = "auto"`, in millicores.
 const AUTO_CPU: Bounds<u32> = Bounds::new(10, None);
 /// Seconds for a cluster to form.
-pub(super) const FORMED: f64 = 30.0;
+pub(in crate::bench) const FORMED: f64 = 30.0;
 
 /// A truth with one class, and a platform for each speed.
-pub(super) fn platforms(speeds: &[f64]) -> Truth {
+pub(in crate::bench) fn platforms(speeds: &[f64]) -> Truth {
     Truth {
         platforms: (0..speeds.len()).map(|at| format!("p{at}")).collect(),
         speed: vec![speeds.to_vec()],
@@ -32,7 +32,7 @@ pub(super) fn platforms(speeds: &[f64]) -> Truth {
 }
 
 /// The options of machines, each given by its platform and millicores. The first `ingresses` run an ingress.
-pub(super) fn options(
+pub(in crate::bench) fn options(
     truth: Truth,
     machines: impl IntoIterator<Item = (u16, u32)>,
     ingresses: usize,
@@ -59,7 +59,7 @@ pub(super) fn options(
 }
 
 /// A job with one task of one core. The replicas of a service have dynamic ports, so that they can share a node.
-pub(super) fn spec(workload: &Workload, name: &str) -> JobSpec {
+pub(in crate::bench) fn spec(workload: &Workload, name: &str) -> JobSpec {
     let mut spec = workload.spec(name, Duration::from_secs_f64(START));
     for published in &mut spec.publish {
         (published.port, spec.expose) = (0, vec![0]);
@@ -68,7 +68,7 @@ pub(super) fn spec(workload: &Workload, name: &str) -> JobSpec {
 }
 
 /// Sizing settings with a target and a range of millicores.
-pub(super) fn sizing(target: PerformanceTarget, cpu: Bounds<u32>) -> Sizing {
+pub(in crate::bench) fn sizing(target: PerformanceTarget, cpu: Bounds<u32>) -> Sizing {
     Sizing {
         target: Some(target),
         cpu: Some(cpu),
@@ -95,14 +95,14 @@ pub(super) fn seconds(time: Time) -> f64 {
 }
 
 /// A world whose cluster has formed.
-pub(super) struct Cluster {
-    pub(super) world: World,
+pub(in crate::bench) struct Cluster {
+    pub(in crate::bench) world: World,
     /// The nodes in the order of the machines.
-    pub(super) nodes: Vec<NodeId>,
+    pub(in crate::bench) nodes: Vec<NodeId>,
 }
 
 impl Cluster {
-    pub(super) fn start(seed: u64, options: Options) -> Self {
+    pub(in crate::bench) fn start(seed: u64, options: Options) -> Self {
         let mut world = World::new(seed, options.at_one_site());
         world.network.latency =
             Latency::Uniform(Duration::from_millis(2), Duration::from_millis(20));
@@ -114,18 +114,18 @@ impl Cluster {
         cluster
     }
 
-    pub(super) fn now(&self) -> f64 {
+    pub(in crate::bench) fn now(&self) -> f64 {
         seconds(self.world.now())
     }
 
     /// Runs until `to` seconds after the start of the world.
-    pub(super) fn advance(&mut self, to: f64) {
+    pub(in crate::bench) fn advance(&mut self, to: f64) {
         let to = Time::ZERO + Duration::from_secs_f64(to);
         self.world.run_for(to.since(self.world.now()));
     }
 
     /// Submits a job to the machine `home`, counted cyclically.
-    pub(super) fn submit(&mut self, home: usize, spec: JobSpec) -> Result<JobId, String> {
+    pub(in crate::bench) fn submit(&mut self, home: usize, spec: JobSpec) -> Result<JobId, String> {
         let (node, name) = (self.nodes[home % self.nodes.len()], spec.name.clone());
         let submitted = self.world.submit(node, spec);
         submitted.map_err(|error| format!("job {name} was refused: {error}"))

@@ -19,7 +19,7 @@ use crate::bench::sharing::read_rows;
 pub(super) const DAY: usize = 1_440;
 
 /// The random numbers of one purpose, so that a change to one input leaves the others as they are.
-pub(super) fn random(seed: u64, purpose: &str) -> ChaCha12Rng {
+pub(in crate::bench) fn random(seed: u64, purpose: &str) -> ChaCha12Rng {
     let mut rng = ChaCha12Rng::seed_from_u64(seed);
     rng.set_stream(twox_hash::XxHash3_64::oneshot(purpose.as_bytes()));
     rng

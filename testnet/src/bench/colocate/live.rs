@@ -1,0 +1,259 @@
+//! The experiment on real daemons. One core runs the clients and their proxies, and the other the servers and the queues.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde_json::json;
+use tokio::time::{Instant, sleep_until};
+
+use super::clients::{Client, SERVERS, Server, TARGET};
+use super::{BenchError, PERIOD, Period, Policy, Run, STEP_PERIODS, schedule, share};
+use crate::bench::real::lab::{Lab, Setup, merged, on};
+
+pub(super) const PROGRAMS: &[&str] = &[
+    "taskset",
+    "setpriv",
+    "nginx",
+    "redis-server",
+    "gcc",
+    "xz",
+    "dd",
+];
+/// The name and one item of each queue.
+const QUEUES: [(&str, &str); 3] = [
+    ("compile", "gcc -O2 -c source.c -o /dev/null"),
+    ("compress", "head -c 1000000 sample | xz >/dev/null"),
+    (
+        "write",
+        "dd if=/dev/zero of=out.$STARLING_TASK bs=1M count=64 conv=fsync 2>/dev/null; rm out.$STARLING_TASK",
+    ),
+];
+const QUEUE_LENGTH: u32 = 20_000;
+/// The items of each queue and the requests to each server from which their costs are measured.
+const CALIBRATION_ITEMS: u32 = 6;
+const CALIBRATION_REQUESTS: u32 = 400;
+/// The periods at the lowest load before the first that is judged.
+const WARM_UP: usize = 2;
+
+/// The seconds for which the servers' core has been busy, and has existed.
+fn core_times() -> Result<(f64, f64), BenchError> {
+    let text =
+        fs::read_to_string("/proc/stat").map_err(BenchError::io("cannot read /proc/stat"))?;
+    let line = text
+        .lines()
+        .find(|it| it.starts_with(&format!("cpu{SERVERS} ")));
+    let fields = line.into_iter().flat_map(|it| it.split(' '));
+    let ticks: Vec<f64> = fields.flat_map(str::parse).collect();
+    let [user, nice, system, idle, waiting, hard, soft, ..] = ticks[..] else {
+        return Err(BenchError::Wrong("two cores are required".to_owned()));
+    };
+    let busy = user + nice + system + hard + soft;
+    Ok((busy / 100.0, (busy + idle + waiting) / 100.0))
+}
+
+/// The CPU seconds that some work costs on the idle servers' core.
+async fn cost_of(work: impl Future<Output = Result<(), BenchError>>) -> Result<f64, BenchError> {
+    let (before, _) = core_times()?;
+    work.await?;
+    Ok(core_times()?.0 - before)
+}
+
+/// The CPU seconds of one request.
+pub(super) async fn request_cost(client: &Client) -> Result<f64, BenchError> {
+    let requests = async {
+        for _ in 0..CALIBRATION_REQUESTS {
+            if client.request(Instant::now()).await.is_infinite() {
+                return Err(BenchError::Wrong(
+                    "a request to an idle server failed".to_owned(),
+                ));
+            }
+        }
+        Ok(())
+    };
+    Ok(cost_of(requests).await? / f64::from(CALIBRATION_REQUESTS))
+}
+
+/// The control group in which a rival confines all batch tasks. They yield to every other program.
+struct Confinement(PathBuf);
+
+impl Confinement {
+    fn new() -> Result<Self, BenchError> {
+        let v1 = Path::new("/sys/fs/cgroup/cpu");
+        let root = if v1.exists() {
+            v1
+        } else {
+            Path::new("/sys/fs/cgroup")
+        };
+        let group = Self(root.join(format!("starling-bench-{}", std::process::id())));
+        fs::create_dir(&group.0)
+            .and_then(|()| fs::write(group.0.join("cpu.idle"), "1"))
+            .map_err(BenchError::io("cannot create a control group"))?;
+        Ok(group)
+    }
+
+    fn allow(&self, cores: f64) -> Result<(), BenchError> {
+        let mut files = ["cpu.cfs_quota_us", "cpu.max"]
+            .map(|it| self.0.join(it))
+            .into_iter();
+        let file = files.find(|it| it.exists()).unwrap_or_default();
+        // Both versions have a period of 100 ms.
+        fs::write(file, format!("{:.0}", 1e5 * cores))
+            .map_err(BenchError::io("cannot limit a control group"))
+    }
+}
+
+impl Drop for Confinement {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.0);
+    }
+}
+
+/// Starts the queues. Returns the job of each, and the CPU seconds of one of its items.
+async fn start_queues(
+    lab: &Lab,
+    group: Option<&Confinement>,
+) -> Result<Vec<(String, f64)>, BenchError> {
+    let function = |at| {
+        format!(
+            "int f{at}(int *a, int n) {{ int s = {at}; while (n--) s += a[n] * s % {}; return s; }}\n",
+            at + 3
+        )
+    };
+    fs::write(
+        lab.file("source.c"),
+        (0..150).map(function).collect::<String>(),
+    )
+    .map_err(BenchError::io("cannot write the source file"))?;
+    let mut costs = Vec::new();
+    for (name, item) in QUEUES {
+        let keys = json!({ "count": CALIBRATION_ITEMS, "max_parallel": 1 });
+        let items = async {
+            lab.run(name, item, &merged(on(SERVERS), &keys))
+                .await
+                .map(drop)
+        };
+        costs.push(cost_of(items).await? / f64::from(CALIBRATION_ITEMS));
+    }
+    let join = group.map(|it| format!("echo $$ >{}/cgroup.procs; ", it.0.display()));
+    let mut queues = Vec::new();
+    for ((name, item), cost) in QUEUES.into_iter().zip(costs) {
+        let mut keys = merged(on(SERVERS), &json!({ "count": QUEUE_LENGTH }));
+        if group.is_some() {
+            // The group limits them, so they must not wait for reservations too.
+            keys = merged(
+                keys,
+                &json!({ "priority": "best-effort", "request": { "cpu": 0.001 }, "max_parallel": 3 }),
+            );
+        }
+        let script = join.clone().unwrap_or_default() + item;
+        queues.push((lab.submit(name, &script, &keys).await?, cost));
+    }
+    Ok(queues)
+}
+
+/// The CPU seconds of the items that have succeeded.
+async fn work_done(lab: &Lab, queues: &[(String, f64)]) -> Result<f64, BenchError> {
+    let mut seconds = 0.0;
+    for (job, cost) in queues {
+        seconds += cost * f64::from(lab.client().job_summary(job).await?.succeeded);
+    }
+    Ok(seconds)
+}
+
+fn slow_share<'a>(latencies: impl IntoIterator<Item = &'a Vec<f64>>) -> f64 {
+    let latencies = latencies.into_iter().flatten();
+    share(latencies.map(|seconds| *seconds > TARGET.as_secs_f64()))
+}
+
+/// The seconds after a step until a target holds for five seconds in a row.
+fn absorbed(seconds: &[Vec<f64>]) -> f64 {
+    let holds = |span: &[Vec<f64>]| slow_share(&span[..1]) <= 0.05 && slow_share(span) <= 0.05;
+    seconds.windows(5).position(holds).unwrap_or(seconds.len()) as f64
+}
+
+async fn measure(
+    lab: &Lab,
+    policy: Policy,
+    group: Option<&Confinement>,
+    seed: u64,
+    is_verbose: bool,
+) -> Result<Run, BenchError> {
+    let mut clients = Vec::new();
+    for server in [Server::Nginx, Server::Postgres, Server::Redis] {
+        let client = server.start(lab).await?;
+        let cost = request_cost(&client).await?;
+        clients.push((client, cost));
+    }
+    let queues = start_queues(lab, group).await?;
+    let loads = [vec![schedule()[0]; WARM_UP], schedule()].concat();
+    let origin = Instant::now();
+    let senders = clients.iter().map(|(client, cost)| {
+        let rate = |load: &f64| [load / clients.len() as f64 / cost; PERIOD as usize];
+        Arc::clone(client).send(origin, loads.iter().flat_map(rate).collect(), seed)
+    });
+    let observe = async {
+        let mut readings = Vec::new();
+        for (at, load) in (1..).zip(&loads) {
+            if let Some((group, cores)) = group.zip(policy.allowance(*load)) {
+                group.allow(cores)?;
+            }
+            sleep_until(origin + at * Duration::from_secs(PERIOD.into())).await;
+            readings.push((core_times()?, work_done(lab, &queues).await?));
+            if is_verbose {
+                let tasks = lab.client().job_performance(&clients[1].0.job).await?.tasks;
+                let notes = tasks.iter().flat_map(|task| &task.guard);
+                notes.for_each(|note| eprintln!("    period {at}: {note}"));
+            }
+        }
+        Ok::<_, BenchError>(readings)
+    };
+    let (latencies, readings) = tokio::join!(join_all(senders), observe);
+    let (readings, length) = (readings?, PERIOD as usize);
+    let periods = (WARM_UP..loads.len()).map(|at| {
+        let ((busy, total), work) = readings[at];
+        let ((busy_before, total_before), work_before) = readings[at - 1];
+        let slow = latencies
+            .iter()
+            .map(|it| slow_share(&it[at * length..][..length]));
+        Period {
+            used: (busy - busy_before) / (total - total_before),
+            work: (work - work_before) / f64::from(PERIOD),
+            slow: slow.collect(),
+        }
+    });
+    let rises = (1..loads.len()).filter(|at| loads[*at] > loads[at - 1]);
+    let delays = rises.flat_map(|at| {
+        let step = move |seconds: &Vec<Vec<f64>>| {
+            absorbed(&seconds[at * length..][..STEP_PERIODS * length])
+        };
+        latencies.iter().map(step)
+    });
+    Ok(Run {
+        periods: periods.collect(),
+        absorbed: delays.fold(0.0, f64::max),
+    })
+}
+
+pub(super) async fn run(
+    exe: &Path,
+    policy: Policy,
+    seed: u64,
+    is_verbose: bool,
+) -> Result<Run, BenchError> {
+    let group = policy
+        .allowance(0.0)
+        .map(|_| Confinement::new())
+        .transpose()?;
+    let setup = Setup {
+        learns: true,
+        has_guard: policy == Policy::Guard,
+        programs: PROGRAMS,
+    };
+    let lab = Lab::start(exe, setup, seed).await?;
+    let run = Box::pin(measure(&lab, policy, group.as_ref(), seed, is_verbose)).await;
+    lab.stop().await;
+    run
+}
