@@ -11,6 +11,8 @@ const MAX_SINGLES: usize = 4;
 const MAX_EVIDENCE: usize = 32;
 /// A relapse is proof if chance would have to exceed this many standard deviations.
 const PROOF_SIGMAS: f64 = 3.0;
+/// Late requests are not independent, so a relapse must also show in this many periods, and in one of this many.
+const RELAPSED_PERIODS: f64 = 3.0;
 /// The range of a published slowdown.
 const SLOWDOWNS: (f64, f64) = (1.1, 64.0);
 
@@ -72,7 +74,12 @@ impl Probes {
     pub(super) fn note_thawed(&mut self, suspects: &Suspects, symptoms: Symptoms) -> Option<f64> {
         let Evidence { frozen, thawed } = self.evidence.get_mut(suspects)?;
         *thawed = *thawed + symptoms;
-        if !frozen.is_better_than(thawed) || thawed.sigmas_above(frozen) < PROOF_SIGMAS {
+        let has_relapsed =
+            thawed.late_periods >= RELAPSED_PERIODS.max(thawed.seconds / RELAPSED_PERIODS);
+        if !has_relapsed
+            || !frozen.is_better_than(thawed)
+            || thawed.sigmas_above(frozen) < PROOF_SIGMAS
+        {
             return None;
         }
         let slowdown = thawed.mean_latency() / frozen.mean_latency().max(f64::EPSILON);

@@ -6,7 +6,7 @@ use std::ops::Add;
 pub const LATE: f64 = 0.8;
 /// The share of late requests that puts a `p95` target at risk.
 const LATE_SHARE: f64 = 0.05;
-/// One late request may be chance.
+/// One late request or period may be chance.
 const MIN_LATE: f64 = 2.0;
 /// A service is stalled if it waits for a CPU for this part of its CPU time.
 const STALLED: f64 = 0.25;
@@ -28,6 +28,8 @@ pub struct Symptoms {
     pub late: f64,
     /// The sum of their latencies in seconds.
     pub latency: f64,
+    /// Number of periods in which too many requests were late. The guard counts them.
+    pub late_periods: f64,
 }
 
 impl Add for Symptoms {
@@ -41,11 +43,20 @@ impl Add for Symptoms {
             requests: self.requests + other.requests,
             late: self.late + other.late,
             latency: self.latency + other.latency,
+            late_periods: self.late_periods + other.late_periods,
         }
     }
 }
 
 impl Symptoms {
+    /// The symptoms of one period, with that period counted.
+    pub(super) fn counted(self) -> Self {
+        Self {
+            late_periods: f64::from(self.late_share() > LATE_SHARE),
+            ..self
+        }
+    }
+
     pub(super) fn cores(&self) -> f64 {
         self.used / self.seconds.max(f64::EPSILON)
     }
@@ -65,6 +76,11 @@ impl Symptoms {
 
     pub(super) fn is_late(&self) -> bool {
         self.late >= MIN_LATE && self.late_share() > LATE_SHARE
+    }
+
+    /// Whether requests were late in several periods. A busy service has bursts that delay many requests at once.
+    pub(super) fn stays_late(&self) -> bool {
+        self.is_late() && self.late_periods >= MIN_LATE
     }
 
     pub(super) fn has_work(&self) -> bool {

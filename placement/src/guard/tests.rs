@@ -69,6 +69,7 @@ impl Host {
                 requests: self.requests.into(),
                 late,
                 latency: 0.01 * f64::from(self.requests) + 0.2 * late,
+                ..Symptoms::default()
             };
             let service = Service {
                 class: WEB,
@@ -115,7 +116,7 @@ fn a_writer_is_proved_limited_as_little_as_needed_and_released_when_it_is_harmle
     let mut host = Host::new(1, |[writer, _]| {
         (if activity(writer) > 0.25 { 0.6 } else { 0.0 }, 0.0)
     });
-    host.run(12);
+    host.run(14);
     assert_eq!(host.blamed(), [WRITER]);
     assert_eq!(host.step_of(WRITER), Some(Step::DiskLimit));
     host.run(3_600);
@@ -196,7 +197,7 @@ fn a_class_is_evicted_only_if_freezing_it_is_the_only_help() {
 #[test]
 fn limits_end_when_even_a_freeze_does_not_help() {
     let mut host = Host::new(1, |[writer, _]| (0.6 * activity(writer).floor(), 0.0));
-    host.run(12);
+    host.run(14);
     assert_eq!(host.step_of(WRITER), Some(Step::DiskLimit));
     host.truth = |_| (0.9, 0.0);
     host.run(35);
@@ -208,13 +209,13 @@ fn limits_end_when_even_a_freeze_does_not_help() {
 fn limits_pause_while_the_load_is_low_and_return_without_a_probe() {
     let noisy = |[writer, _]: [Option<Restraint>; 2]| (0.6 * activity(writer).floor(), 0.0);
     let mut host = Host::new(1, noisy);
-    host.run(16);
+    host.run(18);
     assert_eq!(host.step_of(WRITER), Some(Step::DiskLimit));
     (host.cores, host.truth) = (0.03, |_| (0.0, 0.0));
     host.run(4);
     assert_eq!(host.step_of(WRITER), Some(Step::Weight));
     (host.cores, host.truth) = (0.2, noisy);
-    host.run(3);
+    host.run(4);
     assert_eq!(
         (host.step_of(WRITER), host.freezes()),
         (Some(Step::DiskLimit), 1)

@@ -105,6 +105,8 @@ pub(super) struct Watch {
     settling: u32,
     held: SortedMap<ClassId, Restrained>,
     trial: Option<Trial>,
+    /// The periods for which the service may still show the effects of the last freeze and its end.
+    after_freeze: u32,
     probes: Probes,
     /// The classes that a probe on this host has proved noisy.
     proved: SortedSet<ClassId>,
@@ -141,7 +143,7 @@ impl Watch {
     pub(super) fn disturbance(&self) -> Disturbance {
         if self.held.values().any(|held| held.restraint.level > 0) {
             Disturbance::Proved
-        } else if self.is_probing() {
+        } else if self.is_probing() || self.after_freeze > 0 {
             Disturbance::Suspected
         } else {
             Disturbance::Unknown
@@ -156,26 +158,30 @@ impl Watch {
         may_freeze: bool,
     ) -> Vec<Action> {
         self.priority = service.priority;
-        self.advance(service.symptoms);
+        let period = service.symptoms.counted();
+        self.advance(period);
         if let Some(trial) = self.trial.take() {
-            return self.continue_trial(trial, service.symptoms, neighbours);
+            return self.continue_trial(trial, period, neighbours);
         }
         let Some(symptoms) = self.window() else {
             return Vec::new();
         };
         if !symptoms.is_late() && !symptoms.is_stalled() {
-            self.note_harmless(neighbours, service.symptoms);
+            self.note_harmless(neighbours, period);
             self.suspend_limits(symptoms);
             self.relax();
             return Vec::new();
         }
         self.calm = 0;
-        if self.undo_relaxation() || self.lower_weights(neighbours, symptoms) {
+        if self.undo_relaxation(symptoms) || self.lower_weights(neighbours, symptoms) {
             return Vec::new();
         }
         if !symptoms.is_late() {
             // A wait for a CPU is only a reason to keep the weights.
-            self.relax_limits();
+            self.relax_among(|held| held.restraint.level > 0);
+            return Vec::new();
+        }
+        if !symptoms.stays_late() {
             return Vec::new();
         }
         self.held.values_mut().for_each(|held| held.calm = 0);
@@ -190,6 +196,10 @@ impl Watch {
             self.recent.push_front(symptoms);
         }
         self.settling = self.settling.saturating_sub(1);
+        self.after_freeze = match self.is_probing() {
+            true => LONG_LAG,
+            false => self.after_freeze.saturating_sub(1),
+        };
         if self.pause == 1 {
             self.probes.begin_round();
         }
@@ -393,9 +403,10 @@ impl Watch {
         evicted.map(Action::Evict).collect()
     }
 
-    /// Takes back the last relaxation, if it was recent. Returns whether it was.
-    fn undo_relaxation(&mut self) -> bool {
-        let Some((class, mut held, _)) = self.relaxed.take() else {
+    /// Takes back the last relaxation, if it was recent and the symptoms justify that. Returns whether it did.
+    fn undo_relaxation(&mut self, symptoms: Symptoms) -> bool {
+        let is_due = |held: &Restrained| held.restraint.level == 0 || symptoms.stays_late();
+        let Some((class, mut held, _)) = self.relaxed.take_if(|(_, held, _)| is_due(held)) else {
             return false;
         };
         (held.calm, held.relapses) = (0, held.relapses + 1);
@@ -423,11 +434,6 @@ impl Watch {
             self.recovers_slowly &= !self.held.is_empty();
         }
         self.relax_among(|_| true);
-    }
-
-    fn relax_limits(&mut self) {
-        self.relax_among(|held| held.restraint.level > 0);
-        self.relaxed = None;
     }
 
     fn relax_among(&mut self, is_selected: fn(&Restrained) -> bool) {

@@ -111,11 +111,8 @@ impl Drop for Confinement {
     }
 }
 
-/// Starts the queues. Returns the job of each, and the CPU seconds of one of its items.
-async fn start_queues(
-    lab: &Lab,
-    group: Option<&Confinement>,
-) -> Result<Vec<(String, f64)>, BenchError> {
+/// The CPU seconds of one item of each queue.
+async fn item_costs(lab: &Lab) -> Result<Vec<f64>, BenchError> {
     let function = |at| {
         format!(
             "int f{at}(int *a, int n) {{ int s = {at}; while (n--) s += a[n] * s % {}; return s; }}\n",
@@ -137,6 +134,15 @@ async fn start_queues(
         };
         costs.push(cost_of(items).await? / f64::from(CALIBRATION_ITEMS));
     }
+    Ok(costs)
+}
+
+/// Starts the queues. Returns the job of each, with the cost of its items.
+async fn start_queues(
+    lab: &Lab,
+    costs: Vec<f64>,
+    group: Option<&Confinement>,
+) -> Result<Vec<(String, f64)>, BenchError> {
     let join = group.map(|it| format!("echo $$ >{}/cgroup.procs; ", it.0.display()));
     let mut queues = Vec::new();
     for ((name, item), cost) in QUEUES.into_iter().zip(costs) {
@@ -181,13 +187,17 @@ async fn measure(
     seed: u64,
     is_verbose: bool,
 ) -> Result<Run, BenchError> {
+    let costs = item_costs(lab).await?;
     let mut clients = Vec::new();
     for server in [Server::Nginx, Server::Postgres, Server::Redis] {
         let client = server.start(lab).await?;
         let cost = request_cost(&client).await?;
+        if is_verbose {
+            eprintln!("    {server:?}: {:.1} ms per request", 1e3 * cost);
+        }
         clients.push((client, cost));
     }
-    let queues = start_queues(lab, group).await?;
+    let queues = start_queues(lab, costs, group).await?;
     let loads = [vec![schedule()[0]; WARM_UP], schedule()].concat();
     let origin = Instant::now();
     let senders = clients.iter().map(|(client, cost)| {
