@@ -11,6 +11,8 @@ const MAX_SINGLES: usize = 4;
 const MAX_EVIDENCE: usize = 32;
 /// A relapse is proof if chance would have to exceed this many standard deviations.
 const PROOF_SIGMAS: f64 = 3.0;
+/// The same for a slight relapse. A service that is slightly late by itself causes many probes, so chance gets many tries.
+const SLIGHT_PROOF_SIGMAS: f64 = 4.0;
 /// Late requests are not independent, so a relapse must also show in this many periods, and in one of this many.
 const RELAPSED_PERIODS: f64 = 3.0;
 /// The range of a published slowdown.
@@ -58,6 +60,15 @@ impl Probes {
         next.filter(|it| it.len() == 1 || self.tried.len() < 2 * MAX_SINGLES)
     }
 
+    /// Forgets the freezes that did not help, because they may have been too short.
+    pub(super) fn forget_failures(&mut self) {
+        self.evidence.retain(|_, it| it.thawed.seconds > 0.0);
+    }
+
+    pub(super) fn forget(&mut self, suspects: &Suspects) {
+        self.evidence.remove(suspects);
+    }
+
     pub(super) fn begin_round(&mut self) {
         self.tried.clear();
     }
@@ -76,10 +87,11 @@ impl Probes {
         *thawed = *thawed + symptoms;
         let has_relapsed =
             thawed.late_periods >= RELAPSED_PERIODS.max(thawed.seconds / RELAPSED_PERIODS);
-        if !has_relapsed
-            || !frozen.is_better_than(thawed)
-            || thawed.sigmas_above(frozen) < PROOF_SIGMAS
-        {
+        let sigmas = match thawed.is_clearly_late() {
+            true => PROOF_SIGMAS,
+            false => SLIGHT_PROOF_SIGMAS,
+        };
+        if !has_relapsed || !frozen.is_better_than(thawed) || thawed.sigmas_above(frozen) < sigmas {
             return None;
         }
         let slowdown = thawed.mean_latency() / frozen.mean_latency().max(f64::EPSILON);

@@ -6,6 +6,8 @@ use std::ops::Add;
 pub const LATE: f64 = 0.8;
 /// The share of late requests that puts a `p95` target at risk.
 const LATE_SHARE: f64 = 0.05;
+/// A service that is sized for its target exceeds that share now and then, but seldom this one.
+const CLEARLY_LATE_SHARE: f64 = 0.3;
 /// One late request or period may be chance.
 const MIN_LATE: f64 = 2.0;
 /// A service is stalled if it waits for a CPU for this part of its CPU time.
@@ -78,9 +80,9 @@ impl Symptoms {
         self.late >= MIN_LATE && self.late_share() > LATE_SHARE
     }
 
-    /// Whether requests were late in several periods. A busy service has bursts that delay many requests at once.
-    pub(super) fn stays_late(&self) -> bool {
-        self.is_late() && self.late_periods >= MIN_LATE
+    /// Whether so many requests were late, in more than one period, that a burst of requests does not explain it.
+    pub(super) fn is_clearly_late(&self) -> bool {
+        self.late_share() >= CLEARLY_LATE_SHARE && self.late_periods >= MIN_LATE
     }
 
     pub(super) fn has_work(&self) -> bool {

@@ -143,14 +143,12 @@ fn a_lower_weight_that_ends_the_wait_for_a_cpu_names_the_busy_class_and_limits_n
 
 #[test]
 fn a_service_that_is_slow_by_itself_gets_nobody_blamed_and_few_frozen() {
-    let mut wrongly_blamed = 0;
     for seed in 0..40 {
         let mut host = Host::new(seed, |_| (0.1, 0.0));
         host.run(1_800);
-        wrongly_blamed += host.blamed().len();
+        assert_eq!(host.blamed(), [], "seed {seed}");
         assert!(host.freezes() < 60, "{} freezes", host.freezes());
     }
-    assert!(wrongly_blamed <= 1, "{wrongly_blamed}");
 }
 
 #[test]
@@ -160,6 +158,20 @@ fn a_new_neighbour_is_probed_during_the_pause_after_fruitless_rounds() {
     host.run(400);
     host.has_writer = true;
     host.truth = |[writer, _]| (0.1 + 0.8 * activity(writer).floor(), 0.0);
+    host.run(25);
+    assert_eq!(host.blamed(), [WRITER]);
+}
+
+#[test]
+fn a_class_is_not_blamed_for_one_that_arrives_during_its_probe() {
+    let mut host = Host::new(1, |_| (0.6, 0.0));
+    host.has_writer = false;
+    host.run(3);
+    assert_eq!(host.step_of(COMPILER), Some(Step::Frozen));
+    host.truth = |_| (0.0, 0.0);
+    host.run(4);
+    host.has_writer = true;
+    host.truth = |[writer, _]| (0.6 * activity(writer).floor(), 0.0);
     host.run(25);
     assert_eq!(host.blamed(), [WRITER]);
 }

@@ -21,6 +21,8 @@ const TRIAL_PERIODS: u32 = 2;
 const MIN_WINDOW: usize = 2;
 const MAX_WINDOW: usize = 10;
 const ENOUGH_REQUESTS: f64 = 20.0;
+/// A service that is only slightly late justifies limits if that shows in this many of those periods.
+const LASTING_PERIODS: f64 = 6.0;
 /// Maximum number of periods in which a relapse is awaited after a freeze.
 const RELAPSE_PERIODS: u32 = 4;
 /// The levels by which limits are tightened while a target stays at risk, and after a proof.
@@ -62,7 +64,7 @@ enum TrialKind {
     Weight,
     /// They are frozen in order to find the cause.
     Probe,
-    /// They run again after a probe in which the service recovered.
+    /// They run without limits after a freeze.
     Thaw,
     /// They are frozen because their tightest limits are not enough.
     Relief,
@@ -107,6 +109,8 @@ pub(super) struct Watch {
     trial: Option<Trial>,
     /// The periods for which the service may still show the effects of the last freeze and its end.
     after_freeze: u32,
+    /// The classes that were active when the last freeze began.
+    active_at_freeze: Vec<ClassId>,
     probes: Probes,
     /// The classes that a probe on this host has proved noisy.
     proved: SortedSet<ClassId>,
@@ -173,15 +177,13 @@ impl Watch {
             return Vec::new();
         }
         self.calm = 0;
-        if self.undo_relaxation(symptoms) || self.lower_weights(neighbours, symptoms) {
+        let needs_limits = self.needs_limits(symptoms);
+        if self.undo_relaxation(needs_limits) || self.lower_weights(neighbours, symptoms) {
             return Vec::new();
         }
-        if !symptoms.is_late() {
-            // A wait for a CPU is only a reason to keep the weights.
+        if !needs_limits {
+            // A wait for a CPU, or a burst, is only a reason to keep the weights.
             self.relax_among(|held| held.restraint.level > 0);
-            return Vec::new();
-        }
-        if !symptoms.stays_late() {
             return Vec::new();
         }
         self.held.values_mut().for_each(|held| held.calm = 0);
@@ -223,6 +225,14 @@ impl Watch {
             sum = sum + *period;
         }
         (self.recent.len() >= MIN_WINDOW).then_some(sum)
+    }
+
+    /// Whether the service is late enough, or for long enough, for steps that cost its neighbours work.
+    fn needs_limits(&self, window: Symptoms) -> bool {
+        let periods = self.recent.iter();
+        let all = periods.fold(Symptoms::default(), |sum, period| sum + *period);
+        window.is_clearly_late()
+            || (window.is_late() && all.is_late() && all.late_periods >= LASTING_PERIODS)
     }
 
     const fn lag(&self) -> u32 {
@@ -309,10 +319,14 @@ impl Watch {
             if self.pause == 0 && neighbours.iter().any(Neighbour::is_active) {
                 self.last_pause = (4 * self.last_pause).clamp(FIRST_PAUSE, MAX_HOLD);
                 self.pause = self.last_pause;
-                self.recovers_slowly = true;
+                if !std::mem::replace(&mut self.recovers_slowly, true) {
+                    self.probes.forget_failures();
+                }
             }
             return None;
         };
+        let active = neighbours.iter().filter(|it| it.is_active());
+        self.active_at_freeze = active.map(|it| it.class).collect();
         self.begin_trial(kind, suspects.clone(), symptoms);
         Some(suspects)
     }
@@ -338,6 +352,16 @@ impl Watch {
         let is_over = trial.age == lag + TRIAL_PERIODS;
         if trial.age > lag {
             trial.after = trial.after + symptoms;
+        }
+        let has_begun = |it: &Neighbour| {
+            let was_active = self.active_at_freeze.contains(&it.class);
+            it.is_active() && !was_active && !trial.suspects.contains(&it.class)
+        };
+        if trial.kind == TrialKind::Thaw && neighbours.iter().any(has_begun) {
+            // A relapse may be the work of the other class.
+            self.probes.forget(&trial.suspects);
+            self.probes.note_in_vain(trial.suspects);
+            return Vec::new();
         }
         if trial.kind == TrialKind::Thaw
             && trial.age > lag
@@ -395,7 +419,9 @@ impl Watch {
             }
         }
         if !has_helped {
-            self.probes.note_in_vain(trial.suspects);
+            // The service may have had a burst of its own meanwhile. If so, it is much worse without the limits.
+            self.probes.note_frozen(&trial.suspects, trial.after);
+            self.begin_trial(TrialKind::Thaw, trial.suspects, trial.before);
             return Vec::new();
         }
         self.settle();
@@ -403,9 +429,9 @@ impl Watch {
         evicted.map(Action::Evict).collect()
     }
 
-    /// Takes back the last relaxation, if it was recent and the symptoms justify that. Returns whether it did.
-    fn undo_relaxation(&mut self, symptoms: Symptoms) -> bool {
-        let is_due = |held: &Restrained| held.restraint.level == 0 || symptoms.stays_late();
+    /// Takes back the last relaxation, if it was recent. Returns whether it did.
+    fn undo_relaxation(&mut self, needs_limits: bool) -> bool {
+        let is_due = |held: &Restrained| held.restraint.level == 0 || needs_limits;
         let Some((class, mut held, _)) = self.relaxed.take_if(|(_, held, _)| is_due(held)) else {
             return false;
         };
