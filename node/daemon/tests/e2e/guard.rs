@@ -71,7 +71,9 @@ async fn has_limits(pid: &str, quota: impl Fn(&str) -> bool, has_disk_limit: boo
     until("the writer has its limits", FOUND, async || {
         let found = limits(pid);
         let is_expected = quota(&found.0) && found.1 == has_disk_limit;
-        is_expected.then_some(()).ok_or(format!("{found:?}"))
+        is_expected
+            .then_some(())
+            .ok_or_else(|| format!("{found:?}"))
     })
     .await;
 }

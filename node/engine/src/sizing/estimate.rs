@@ -157,7 +157,9 @@ pub(crate) fn estimate(
         Some(_) => SizeColumn::Need,
     };
     let known = column.summary(spec, gossip);
-    let memory = sizing.memory.and(SizeColumn::Memory.summary(spec, gossip));
+    let memory = sizing
+        .memory
+        .and_then(|_| SizeColumn::Memory.summary(spec, gossip));
     let runs = known.or(memory)?.2;
     let curve = scale_up(spec, *speed, gossip);
     let capacity = best.facts.capacity;

@@ -44,8 +44,9 @@ impl Throttle {
                 let _ = fs::write(file, text);
             }
         };
-        let or =
-            |limit: Option<u64>, none: &str| limit.map_or(none.to_owned(), |it| it.to_string());
+        let or = |limit: Option<u64>, none: &str| {
+            limit.map_or_else(|| none.to_owned(), |it| it.to_string())
+        };
         write("memory.high", or(self.cache, "max"));
         write("memory.soft_limit_in_bytes", or(self.cache, "-1"));
         let (v1, v2) = (or(self.disk, "0"), or(self.disk, "max"));

@@ -92,7 +92,7 @@ impl Host {
                 continue;
             };
             let name = text::job_name(task.job, spec);
-            if let Some(restraint) = self.guard_step(*task).and(self.restraint_of(held)) {
+            if let Some(restraint) = self.guard_step(*task).and_then(|_| self.restraint_of(held)) {
                 let note = || self.note(task.job, &name, restraint);
                 notes.entry(task.job).or_insert_with(note);
             }

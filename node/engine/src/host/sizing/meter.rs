@@ -197,7 +197,9 @@ impl UsageMeter {
 
     /// The memory that the task is expected to need at most, once it has been measured for a minute.
     pub(in crate::host) fn predicted_peak(&self) -> Option<u64> {
-        self.sizer.suggestion().and(self.sizer.peak_memory())
+        self.sizer
+            .suggestion()
+            .and_then(|_| self.sizer.peak_memory())
     }
 
     /// Takes the latencies since the last call. Also returns the number of overdue requests.
