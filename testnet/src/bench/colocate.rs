@@ -73,6 +73,8 @@ enum Policy {
     Peak,
     /// Batch tasks get what the services leave of 65%
     Threshold,
+    /// No batch tasks, which shows how often the targets can be met at all
+    Alone,
 }
 
 impl Policy {
@@ -82,13 +84,14 @@ impl Policy {
             Self::NoGuard => "no guard",
             Self::Peak => "reserved for the peak",
             Self::Threshold => "threshold of 65%",
+            Self::Alone => "services alone",
         }
     }
 
     /// The part of a machine to which the policy confines all batch tasks. The rivals know the load exactly and at once.
     fn allowance(self, load: f64) -> Option<f64> {
         match self {
-            Self::Guard | Self::NoGuard => None,
+            Self::Guard | Self::NoGuard | Self::Alone => None,
             Self::Peak => Some(1.0 - PEAK),
             Self::Threshold => Some((THRESHOLD - load).max(0.01)),
         }

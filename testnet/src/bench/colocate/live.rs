@@ -197,7 +197,10 @@ async fn measure(
         }
         clients.push((client, cost));
     }
-    let queues = start_queues(lab, costs, group).await?;
+    let queues = match policy {
+        Policy::Alone => Vec::new(),
+        _ => start_queues(lab, costs, group).await?,
+    };
     let loads = [vec![schedule()[0]; WARM_UP], schedule()].concat();
     let origin = Instant::now();
     let senders = clients.iter().map(|(client, cost)| {

@@ -67,7 +67,9 @@ fn start(machines: u32, policy: Policy, seed: u64) -> Result<Cluster, String> {
             spec.sharing.priority = Some(Priority::BestEffort);
         }
         cluster.world.set_workload(name, workload);
-        cluster.submit(SERVICES.len() + at, spec)?;
+        if policy != Policy::Alone {
+            cluster.submit(SERVICES.len() + at, spec)?;
+        }
     }
     Ok(cluster)
 }
