@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
 use super::clients::{Client, SERVERS, Server, TARGET};
-use super::{BenchError, PEAK, PERIOD, Period, Policy, Run, STEP_PERIODS, schedule, share};
+use super::{BenchError, PERIOD, Period, Policy, Run, STEP_PERIODS, schedule, share};
 use crate::bench::real::lab::{Lab, Setup, merged, on};
 
 pub(super) const PROGRAMS: &[&str] = &[
@@ -74,34 +74,6 @@ pub(super) async fn request_cost(client: &Client) -> Result<f64, BenchError> {
         Ok(())
     };
     Ok(cost_of(requests).await? / f64::from(CALIBRATION_REQUESTS))
-}
-
-/// Sends each server an equal part of the load of each period. Returns the latencies by server and second.
-async fn send_all(
-    clients: &[(Arc<Client>, f64)],
-    origin: Instant,
-    loads: &[f64],
-    seed: u64,
-) -> Vec<Vec<Vec<f64>>> {
-    let senders = clients.iter().map(|(client, cost)| {
-        let rate = |load: &f64| [load / clients.len() as f64 / cost; PERIOD as usize];
-        Arc::clone(client).send(origin, loads.iter().flat_map(rate).collect(), seed)
-    });
-    join_all(senders).await
-}
-
-/// Scales the costs until the peak load uses its part of the core. Requests that overlap cost more than single ones.
-async fn correct_costs(clients: &mut [(Arc<Client>, f64)]) -> Result<(), BenchError> {
-    // The first attempt may saturate the core, which hides a part of the error.
-    for seed in 0..2 {
-        let (busy_before, total_before) = core_times()?;
-        send_all(clients, Instant::now(), &[PEAK], seed).await;
-        let (busy, total) = core_times()?;
-        for (_, cost) in &mut *clients {
-            *cost *= (busy - busy_before) / (total - total_before) / PEAK;
-        }
-    }
-    Ok(())
 }
 
 /// The control group in which a rival confines all batch tasks. They yield to every other program.
@@ -225,13 +197,16 @@ async fn measure(
         }
         clients.push((client, cost));
     }
-    correct_costs(&mut clients).await?;
     let queues = match policy {
         Policy::Alone => Vec::new(),
         _ => start_queues(lab, costs, group).await?,
     };
     let loads = [vec![schedule()[0]; WARM_UP], schedule()].concat();
     let origin = Instant::now();
+    let senders = clients.iter().map(|(client, cost)| {
+        let rate = |load: &f64| [load / clients.len() as f64 / cost; PERIOD as usize];
+        Arc::clone(client).send(origin, loads.iter().flat_map(rate).collect(), seed)
+    });
     let observe = async {
         let mut readings = Vec::new();
         for (at, load) in (1..).zip(&loads) {
@@ -248,7 +223,7 @@ async fn measure(
         }
         Ok::<_, BenchError>(readings)
     };
-    let (latencies, readings) = tokio::join!(send_all(&clients, origin, &loads, seed), observe);
+    let (latencies, readings) = tokio::join!(join_all(senders), observe);
     let (readings, length) = (readings?, PERIOD as usize);
     let periods = (WARM_UP..loads.len()).map(|at| {
         let ((busy, total), work) = readings[at];
