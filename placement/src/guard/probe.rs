@@ -62,7 +62,8 @@ impl Probes {
 
     /// Forgets the freezes that did not help, because they may have been too short.
     pub(super) fn forget_failures(&mut self) {
-        self.evidence.retain(|_, it| it.thawed.seconds > 0.0);
+        self.evidence
+            .retain(|_, evidence| evidence.thawed.seconds > 0.0);
     }
 
     pub(super) fn forget(&mut self, suspects: &Suspects) {

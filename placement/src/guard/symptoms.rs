@@ -80,7 +80,7 @@ impl Symptoms {
         self.late >= MIN_LATE && self.late_share() > LATE_SHARE
     }
 
-    /// Whether so many requests were late, in more than one period, that a burst of requests does not explain it.
+    /// Whether the share of late requests exceeds that of a normal burst, and several periods were late.
     pub(super) fn is_clearly_late(&self) -> bool {
         self.late_share() >= CLEARLY_LATE_SHARE && self.late_periods >= MIN_LATE
     }

@@ -325,8 +325,8 @@ impl Watch {
             }
             return None;
         };
-        let active = neighbours.iter().filter(|it| it.is_active());
-        self.active_at_freeze = active.map(|it| it.class).collect();
+        let active = neighbours.iter().filter(|neighbour| neighbour.is_active());
+        self.active_at_freeze = active.map(|neighbour| neighbour.class).collect();
         self.begin_trial(kind, suspects.clone(), symptoms);
         Some(suspects)
     }
@@ -353,9 +353,9 @@ impl Watch {
         if trial.age > lag {
             trial.after = trial.after + symptoms;
         }
-        let has_begun = |it: &Neighbour| {
-            let was_active = self.active_at_freeze.contains(&it.class);
-            it.is_active() && !was_active && !trial.suspects.contains(&it.class)
+        let has_begun = |neighbour: &Neighbour| {
+            let was_active = self.active_at_freeze.contains(&neighbour.class);
+            neighbour.is_active() && !was_active && !trial.suspects.contains(&neighbour.class)
         };
         if trial.kind == TrialKind::Thaw && neighbours.iter().any(has_begun) {
             // A relapse may be the work of the other class.

@@ -45,7 +45,7 @@ impl Throttle {
             }
         };
         let or = |limit: Option<u64>, none: &str| {
-            limit.map_or_else(|| none.to_owned(), |it| it.to_string())
+            limit.map_or_else(|| none.to_owned(), |value| value.to_string())
         };
         write("memory.high", or(self.cache, "max"));
         write("memory.soft_limit_in_bytes", or(self.cache, "-1"));
