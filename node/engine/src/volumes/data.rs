@@ -2,6 +2,7 @@
 //! of it is replicated.
 
 use serde::{Deserialize, Serialize};
+use starling_placement::Constraint;
 use starling_sorted::{Order as _, SortedMap};
 use starling_wire::quorum::MAX_USAGE_BYTES;
 use starling_wire::{Epoch, NodeId, TaskId, Time, VolumeCopy, codec};
@@ -27,6 +28,9 @@ pub(crate) struct Record {
     /// The last task belonged to a job that names its node.
     #[serde(rename = "n")]
     pub(crate) pinned: bool,
+    /// The constraints of the last task's job, if that has no [`Usage`].
+    #[serde(rename = "o", skip_serializing_if = "Vec::is_empty")]
+    pub(crate) constraints: Vec<Constraint>,
     /// The job of the last task excluded the volume from backups.
     #[serde(rename = "k", skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_without_backup: bool,

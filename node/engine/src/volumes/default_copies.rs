@@ -68,7 +68,11 @@ impl Volumes {
             };
             let is_obstacle = requested.is_some() && defaults.iter().any(has_error);
             if hands_over && !defaults.is_empty() && !is_obstacle && set.can_follow() {
-                groups.push(set.for_move(requested, defaults));
+                let mut group = set.for_move(requested, defaults);
+                let records = self.members(&group).map(|volume| &volume.record);
+                let constraints = records.flat_map(|record| &record.constraints);
+                group.preferred = constraints.cloned().collect();
+                groups.push(group);
                 continue;
             }
             groups.extend(requested);

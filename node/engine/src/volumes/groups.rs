@@ -122,6 +122,9 @@ pub(crate) struct Group {
     pub(crate) count: u32,
     pub(crate) every: Duration,
     constraints: Vec<Constraint>,
+    /// The constraints of one-off jobs. They may have tasks left or may have ended long ago, so a drain only prefers a
+    /// node that meets them.
+    pub(crate) preferred: Vec<Constraint>,
     restrictions: Vec<Restrictions>,
     /// The size of the largest task.
     size: Resources,
@@ -262,6 +265,7 @@ fn default_group<'a>(volumes: Vec<String>, usages: impl Iterator<Item = &'a Usag
         count: 1,
         every: Duration::from_millis(DEFAULT_INTERVAL_MS),
         constraints: Vec::new(),
+        preferred: Vec::new(),
         restrictions: Vec::new(),
         size: Resources::default(),
         is_movable: false,

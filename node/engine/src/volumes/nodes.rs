@@ -81,8 +81,17 @@ pub(crate) fn holders_of_last_resort(need: Need<'_>, gossip: &Gossip) -> Vec<Nod
 /// The peers to which a volume may be handed over. Full ones count only if all are full.
 pub(crate) fn homes(group: &Group, gossip: &Gossip) -> Vec<NodeId> {
     let peers = peers(gossip).filter(|it| group.is_allowed_on(it, gossip));
-    let tiers = tiers(Purpose::Home, group.need(), peers, |_| true, gossip);
-    tiers.into_iter().next().unwrap_or_default()
+    let mut tiers = tiers(Purpose::Home, group.need(), peers, |_| true, gossip);
+    let is_preferred = |node: &NodeId| {
+        let fixed = gossip.member(node).and_then(|member| member.fixed);
+        let mut preferred = group.preferred.iter();
+        fixed.is_some_and(|fixed| preferred.all(|constraint| constraint.met_by(&fixed.labels)))
+    };
+    if tiers.iter().flatten().any(is_preferred) {
+        tiers.iter_mut().for_each(|tier| tier.retain(is_preferred));
+    }
+    let best = tiers.into_iter().find(|tier| !tier.is_empty());
+    best.unwrap_or_default()
 }
 
 /// Those of the [`homes`] at which a group's jobs are better off than waiting for this node to return.

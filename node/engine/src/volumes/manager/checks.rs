@@ -16,6 +16,7 @@ use crate::input::VolumeCheck;
 use crate::replicas::{is_service, is_start, start_key};
 use crate::saved::volumes as rows;
 use crate::volumes::data::{Fault, LocalVolume, Seen};
+use crate::volumes::groups::Usage;
 
 /// Maximum wait for another version to exit. It may be the one that stays.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(120);
@@ -149,6 +150,10 @@ impl Manager<'_> {
                 volume.begin_use(spec.container.is_some(), date);
                 volume.record.is_without_backup = without_backup.contains(name);
                 volume.record.pinned = spec.is_pinned();
+                volume.record.constraints = match Usage::is_lasting(spec) {
+                    true => Vec::new(),
+                    false => spec.constraints.clone(),
+                };
             });
             if let Some(sending) = self.volumes.copies.sending_mut(name) {
                 sending.is_final = false;
