@@ -26,6 +26,8 @@ use watch::Watch;
 /// A class that uses fewer cores and fewer disk bytes per second than these is never a suspect.
 const ACTIVE_CORES: f64 = 0.05;
 const ACTIVE_DISK: f64 = 256e3;
+/// The cores that a class is assumed to use if its tasks end before they are measured.
+const SHORT_TASK_CORES: f64 = 1.0;
 /// The part of a class's activity that is remembered for the next period. A writer may wait for seconds between bursts.
 const ACTIVITY_MEMORY: f64 = 0.8;
 
@@ -60,8 +62,12 @@ impl Neighbour {
         self.disk >= ACTIVE_DISK
     }
 
+    fn assumed_cores(&self) -> f64 {
+        self.cores.unwrap_or(SHORT_TASK_CORES)
+    }
+
     fn is_active(&self) -> bool {
-        self.uses_disks() || self.cores.is_none_or(|cores| cores >= ACTIVE_CORES)
+        self.uses_disks() || self.assumed_cores() >= ACTIVE_CORES
     }
 }
 
@@ -109,7 +115,7 @@ impl Guard {
     ) -> Vec<(Service, Action)> {
         self.remember(neighbours);
         self.watches
-            .retain(|class, _| services.iter().any(|it| it.class == *class));
+            .retain(|class, _| services.iter().any(|service| service.class == *class));
         let mut actions = Vec::new();
         for service in services {
             let lower = self.neighbours.values().filter(|neighbour| {

@@ -7,6 +7,10 @@ use crate::classes::ClassId;
 
 /// Maximum number of classes that are frozen one by one in a round.
 const MAX_SINGLES: usize = 4;
+/// A class whose use is below this part of another's is not frozen early together with that.
+const COMPARABLE: f64 = 1.0 / 3.0;
+/// The bytes per second from which a class can saturate a slow disk.
+const HEAVY_DISK: f64 = 2e6;
 /// Maximum number of suspects about which evidence is kept.
 const MAX_EVIDENCE: usize = 32;
 /// A relapse is proof if chance would have to exceed this many standard deviations.
@@ -20,6 +24,29 @@ const SLOWDOWNS: (f64, f64) = (1.1, 64.0);
 
 /// Classes that are frozen together.
 pub(super) type Suspects = Vec<ClassId>;
+
+fn classes<'a>(neighbours: impl IntoIterator<Item = &'a Neighbour>) -> Suspects {
+    let neighbours = neighbours.into_iter();
+    neighbours.map(|neighbour| neighbour.class).collect()
+}
+
+/// The neighbours whose use of a resource is comparable with the largest.
+fn most_active(
+    neighbours: &[Neighbour],
+    use_of: fn(&Neighbour) -> f64,
+) -> impl Iterator<Item = &Neighbour> {
+    let least = COMPARABLE * neighbours.iter().map(use_of).fold(0.0, f64::max);
+    let neighbours = neighbours.iter();
+    neighbours.filter(move |neighbour| use_of(neighbour) >= least)
+}
+
+/// The rank of a class among the single suspects. Writers come first.
+fn suspicion(neighbour: &Neighbour) -> f64 {
+    match neighbour.uses_disks() {
+        true => neighbour.disk,
+        false => neighbour.cores.unwrap_or(0.0),
+    }
+}
 
 /// The symptoms during the freezes of some suspects, and just after them. The symptoms that led to a freeze are no
 /// evidence, because they were selected for being bad.
@@ -38,26 +65,46 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    /// The next suspects, or `None` at the end of the round. Several classes may each suffice to slow the service, so
-    /// groups follow the single classes. For a service that waits for a CPU that is the rule, and the group comes first.
-    pub(super) fn next(&mut self, neighbours: &[Neighbour], is_stalled: bool) -> Option<Suspects> {
-        let is_present = |class: &ClassId| neighbours.iter().any(|it| it.class == *class);
-        self.tried.retain(|tried| tried.iter().all(is_present));
-        let mut active: Vec<&Neighbour> = neighbours.iter().filter(|it| it.is_active()).collect();
-        let all: Suspects = active.iter().map(|it| it.class).collect();
-        let writers = active.iter().filter(|it| it.uses_disks());
-        let writers: Suspects = writers.map(|it| it.class).collect();
-        let suspicion = |it: &Neighbour| match it.uses_disks() {
-            true => it.disk,
-            false => it.cores.unwrap_or(0.0),
-        };
-        active.order_by(|a, b| suspicion(b).total_cmp(&suspicion(a)));
-        let singles = active.iter().take(MAX_SINGLES).map(|it| vec![it.class]);
-        let first = is_stalled.then(|| all.clone());
-        let mut order = first.into_iter().chain(singles).chain([writers, all]);
-        let next = order.find(|it| !it.is_empty() && !self.tried.contains(it));
+    /// The next suspects, or `None` at the end of the round. `is_harmless` holds for the classes that were active while
+    /// the service was well.
+    ///
+    /// Several classes may each suffice to slow the service, so groups follow the single classes. For a service that
+    /// waits for a CPU that is the rule, so the classes that compute most come early. They still follow the largest
+    /// writer: the processes of a database also wait for each other when a slow disk releases them all at once.
+    pub(super) fn next(
+        &mut self,
+        neighbours: &[Neighbour],
+        is_stalled: bool,
+        is_harmless: impl Fn(ClassId) -> bool,
+    ) -> Option<Suspects> {
+        let present = classes(neighbours);
+        self.tried
+            .retain(|tried| tried.iter().all(|class| present.contains(class)));
+        let mut active = neighbours.to_vec();
+        active.retain(Neighbour::is_active);
+        let mut likely = active.clone();
+        if !active.iter().all(|neighbour| is_harmless(neighbour.class)) {
+            likely.retain(|neighbour| !is_harmless(neighbour.class));
+        }
+        let writer = classes(
+            most_active(&likely, |neighbour| neighbour.disk)
+                .filter(|neighbour| neighbour.disk >= HEAVY_DISK),
+        );
+        let writer = (writer.len() == 1).then_some(writer);
+        let computing = is_stalled.then(|| classes(most_active(&likely, Neighbour::assumed_cores)));
+        let writers = classes(active.iter().filter(|neighbour| neighbour.uses_disks()));
+        let all = classes(&active);
+        active.order_by(|a, b| {
+            let by_history = is_harmless(a.class).cmp(&is_harmless(b.class));
+            by_history.then(suspicion(b).total_cmp(&suspicion(a)))
+        });
+        let singles = active.iter().take(MAX_SINGLES);
+        let singles = singles.map(|neighbour| vec![neighbour.class]);
+        let first = writer.into_iter().chain(computing);
+        let mut order = first.chain(singles).chain([writers, all]);
+        let next = order.find(|group| !group.is_empty() && !self.tried.contains(group));
         // Each change in the set of active classes would otherwise be a new group.
-        next.filter(|it| it.len() == 1 || self.tried.len() < 2 * MAX_SINGLES)
+        next.filter(|group| group.len() == 1 || self.tried.len() < 2 * MAX_SINGLES)
     }
 
     /// Forgets the freezes that did not help, because they may have been too short.

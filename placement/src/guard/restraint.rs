@@ -11,8 +11,6 @@ pub(super) const MAX_LEVEL: u32 = 5;
 /// The lowest limits of a task, in millicores and in bytes per second.
 const MIN_CPU: u32 = 10;
 const MIN_DISK: f64 = 128e3;
-/// The cores that a task is assumed to use if it ends before it is measured.
-const SHORT_TASK_CORES: f64 = 1.0;
 /// The memory that a limited task may use beyond its working set, which bounds the unwritten data in its file cache.
 const CACHE_ALLOWANCE: u64 = 64 << 20;
 
@@ -75,7 +73,7 @@ impl Restraint {
     pub(super) fn tighten(&mut self, levels: u32, neighbour: &Neighbour) {
         if self.level == 0 {
             let tasks = f64::from(neighbour.tasks.max(1));
-            self.cores = neighbour.cores.unwrap_or(SHORT_TASK_CORES) / tasks;
+            self.cores = neighbour.assumed_cores() / tasks;
             self.disk = neighbour.disk / tasks;
         }
         self.level = (self.level + levels).min(MAX_LEVEL);

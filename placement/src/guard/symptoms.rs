@@ -12,6 +12,8 @@ const CLEARLY_LATE_SHARE: f64 = 0.3;
 const MIN_LATE: f64 = 2.0;
 /// A service is stalled if it waits for a CPU for this part of its CPU time.
 const STALLED: f64 = 0.25;
+/// The factor by which a service is faster while it works off a queue.
+const CATCHING_UP: f64 = 2.0;
 /// A service that uses fewer cores has too little work to be judged by its waits.
 const MIN_USE: f64 = 0.01;
 
@@ -85,7 +87,8 @@ impl Symptoms {
         self.late_share() >= CLEARLY_LATE_SHARE && self.late_periods >= MIN_LATE
     }
 
-    pub(super) fn has_work(&self) -> bool {
+    /// Whether the service has used a noticeable part of a core.
+    pub fn has_work(&self) -> bool {
         self.cores() > MIN_USE
     }
 
@@ -96,6 +99,13 @@ impl Symptoms {
     /// Whether requests were answered, and at most half as many were late as `before`.
     pub(super) fn is_better_than(&self, before: &Self) -> bool {
         self.requests > 0.0 && self.late_share() <= before.late_share() / 2.0
+    }
+
+    /// Whether requests are answered much faster than `before`, or many more of them.
+    pub(super) fn is_catching_up(&self, before: &Self) -> bool {
+        let rate = |symptoms: &Self| symptoms.requests / symptoms.seconds.max(f64::EPSILON);
+        rate(self) >= CATCHING_UP * rate(before)
+            || CATCHING_UP * self.mean_latency() <= before.mean_latency()
     }
 
     /// The number of standard deviations by which more requests were late than in `other`.

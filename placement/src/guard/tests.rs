@@ -15,6 +15,7 @@ struct Host {
     requests: u32,
     cores: f64,
     has_writer: bool,
+    has_compiler: bool,
     /// The share of late requests and the wait for a CPU, given the restraints of the writer and the compiler.
     truth: fn([Option<Restraint>; 2]) -> (f64, f64),
     /// The symptoms that the proxies have yet to report.
@@ -40,6 +41,7 @@ impl Host {
             requests: 30,
             cores: 0.2,
             has_writer: true,
+            has_compiler: true,
             truth,
             unreported: Symptoms::default(),
             actions: Vec::new(),
@@ -84,13 +86,12 @@ impl Host {
                 disk: disk * activity(self.restraint(class)),
             };
             let neighbours = [
-                neighbour(WRITER, 0.04, 80e6),
-                neighbour(COMPILER, 1.0, 1e6),
-                neighbour(SLEEPER, 0.0, 0.0),
+                self.has_writer.then(|| neighbour(WRITER, 0.04, 80e6)),
+                self.has_compiler.then(|| neighbour(COMPILER, 1.0, 1e6)),
+                Some(neighbour(SLEEPER, 0.0, 0.0)),
             ];
-            let actions = self
-                .guard
-                .step(&[service], &neighbours[usize::from(!self.has_writer)..]);
+            let neighbours: Vec<Neighbour> = neighbours.into_iter().flatten().collect();
+            let actions = self.guard.step(&[service], &neighbours);
             self.actions.extend(actions.into_iter().map(|it| it.1));
         }
     }
@@ -127,6 +128,40 @@ fn a_writer_is_proved_limited_as_little_as_needed_and_released_when_it_is_harmle
     host.truth = |_| (0.0, 0.0);
     host.run(2_400);
     assert_eq!(host.step_of(WRITER), None);
+}
+
+/// The processes of a database wait for each other, with or without neighbours.
+#[test]
+fn a_writer_is_singled_out_beside_a_service_that_always_waits_for_a_cpu() {
+    let mut host = Host::new(1, |[writer, _]| (0.6 * activity(writer).floor(), 1.0));
+    host.run(20);
+    assert_eq!(host.blamed(), [WRITER]);
+    assert_eq!(host.step_of(COMPILER), Some(Step::Weight));
+}
+
+#[test]
+fn a_freeze_continues_while_the_service_works_off_its_queue() {
+    let mut host = Host::new(1, |_| (1.0, 0.0));
+    host.run(3);
+    assert_eq!(host.step_of(WRITER), Some(Step::Frozen));
+    host.requests = 90;
+    host.run(4);
+    assert_eq!(host.step_of(WRITER), Some(Step::Frozen));
+    host.requests = 30;
+    host.truth = |[writer, _]| (activity(writer).floor(), 0.0);
+    host.run(10);
+    assert_eq!(host.blamed(), [WRITER]);
+}
+
+#[test]
+fn a_newcomer_is_suspected_before_a_writer_that_did_no_harm() {
+    let mut host = Host::new(1, |_| (0.0, 1.0));
+    host.has_compiler = false;
+    host.run(20);
+    host.has_compiler = true;
+    host.truth = |[_, compiler]| (0.6 * activity(compiler).floor(), 1.0);
+    host.run(20);
+    assert_eq!((host.blamed(), host.freezes()), (vec![COMPILER], 1));
 }
 
 #[test]

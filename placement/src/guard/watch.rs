@@ -44,7 +44,7 @@ const MAX_FREEZES: u32 = 5;
 const EVICTION_PERIODS: u32 = 300;
 /// A class that uses fewer cores is not blamed for a service's wait for a CPU.
 const BUSY_CORES: f64 = 0.2;
-/// A class that was busy for this many calm periods is blamed only if no other class is.
+/// A class that was active for this many calm periods is suspected only after the others.
 const HARMLESS_PERIODS: u32 = 8;
 
 /// A change whose effect is being measured.
@@ -53,9 +53,20 @@ struct Trial {
     kind: TrialKind,
     suspects: Suspects,
     before: Symptoms,
+    /// The periods until the change shows.
+    lag: u32,
     /// The periods since the change, and the symptoms of those after the lag.
     age: u32,
     after: Symptoms,
+}
+
+impl Trial {
+    /// Whether the requests are still late only because they queued up before the change.
+    fn needs_more_time(&self) -> bool {
+        self.lag < LONG_LAG
+            && !self.after.is_better_than(&self.before)
+            && self.after.is_catching_up(&self.before)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +106,15 @@ impl Restrained {
     }
 }
 
+/// The last relaxation, which is taken back if the service relapses soon.
+#[derive(Clone, Copy, Debug)]
+struct Relaxation {
+    class: ClassId,
+    before: Restrained,
+    /// The periods for which a relapse is still attributed to it.
+    periods_left: u32,
+}
+
 /// The state of the guard for one service.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watch {
@@ -116,8 +136,9 @@ pub(super) struct Watch {
     proved: SortedSet<ClassId>,
     /// The calm periods in which each present class was busy and not restrained.
     harmless: SortedMap<ClassId, u32>,
-    /// The class that was relaxed last, its state before, and the periods for which a relapse is attributed to that.
-    relaxed: Option<(ClassId, Restrained, u32)>,
+    /// The periods in which each present class was active and no request was late.
+    tolerated: SortedMap<ClassId, u32>,
+    relaxed: Option<Relaxation>,
     /// The periods until the next round of probes, and the length of that pause. New suspects need not wait for it.
     pause: u32,
     last_pause: u32,
@@ -164,6 +185,7 @@ impl Watch {
         self.priority = service.priority;
         let period = service.symptoms.counted();
         self.advance(period);
+        self.note_tolerated(neighbours, period);
         if let Some(trial) = self.trial.take() {
             return self.continue_trial(trial, period, neighbours);
         }
@@ -209,9 +231,10 @@ impl Watch {
         for held in self.held.values_mut() {
             held.evicted_for = held.evicted_for.saturating_sub(1);
         }
-        self.relaxed = self
-            .relaxed
-            .and_then(|(class, held, left)| Some((class, held, left.checked_sub(1)?)));
+        self.relaxed.take_if(|last| last.periods_left == 0);
+        if let Some(last) = &mut self.relaxed {
+            last.periods_left -= 1;
+        }
     }
 
     /// The symptoms by which the service is judged now.
@@ -251,6 +274,7 @@ impl Watch {
             kind,
             suspects,
             before,
+            lag: self.lag(),
             age: 0,
             after: Symptoms::default(),
         });
@@ -260,12 +284,17 @@ impl Watch {
     fn lower_weights(&mut self, neighbours: &[Neighbour], symptoms: Symptoms) -> bool {
         let is_new = |neighbour: &&Neighbour| !self.held.contains_key(&neighbour.class);
         let new: Vec<&Neighbour> = neighbours.iter().filter(is_new).collect();
-        self.held
-            .extend(new.iter().map(|it| (it.class, Restrained::default())));
-        if !symptoms.is_stalled() || !new.iter().any(|it| it.is_active()) {
+        self.held.extend(
+            new.iter()
+                .map(|neighbour| (neighbour.class, Restrained::default())),
+        );
+        if !symptoms.is_stalled() || !new.iter().any(|neighbour| neighbour.is_active()) {
             return false;
         }
-        let busy = new.iter().filter(|it| is_busy(it)).map(|it| it.class);
+        let busy = new
+            .iter()
+            .filter(|neighbour| is_busy(neighbour))
+            .map(|neighbour| neighbour.class);
         let is_harmless = |class: &ClassId| self.harmless.get(class) >= Some(&HARMLESS_PERIODS);
         let (harmless, others): (Suspects, Suspects) = busy.partition(is_harmless);
         let suspects = if others.is_empty() { harmless } else { others };
@@ -275,16 +304,34 @@ impl Watch {
 
     fn note_harmless(&mut self, neighbours: &[Neighbour], period: Symptoms) {
         self.harmless
-            .retain(|class, _| neighbours.iter().any(|it| it.class == *class));
+            .retain(|class, _| neighbours.iter().any(|neighbour| neighbour.class == *class));
         if !period.has_work() || period.is_stalled() {
             return;
         }
-        for neighbour in neighbours.iter().filter(|it| is_busy(it)) {
+        for neighbour in neighbours.iter().filter(|neighbour| is_busy(neighbour)) {
             if !self.held.contains_key(&neighbour.class) {
                 let periods = self.harmless.entry(neighbour.class).or_default();
                 *periods = periods.saturating_add(1);
             }
         }
+    }
+
+    fn note_tolerated(&mut self, neighbours: &[Neighbour], period: Symptoms) {
+        self.tolerated
+            .retain(|class, _| neighbours.iter().any(|neighbour| neighbour.class == *class));
+        if period.requests == 0.0 || period.late > 0.0 || self.is_probing() {
+            return;
+        }
+        for neighbour in neighbours.iter().filter(|neighbour| neighbour.is_active()) {
+            let periods = self.tolerated.entry(neighbour.class).or_default();
+            *periods = periods.saturating_add(1);
+        }
+    }
+
+    fn next_suspects(&mut self, neighbours: &[Neighbour], symptoms: Symptoms) -> Option<Suspects> {
+        let is_tolerated = |class| self.tolerated.get(&class) >= Some(&HARMLESS_PERIODS);
+        self.probes
+            .next(neighbours, symptoms.is_stalled(), is_tolerated)
     }
 
     /// Takes the next step against the noisy classes, or looks for them. Returns the classes to freeze.
@@ -294,15 +341,21 @@ impl Watch {
         symptoms: Symptoms,
         may_freeze: bool,
     ) -> Option<Suspects> {
-        let restraint = |it: &Neighbour| self.held.get(&it.class).map(|held| held.restraint);
-        let is_culprit = |it: &&Neighbour| {
-            let suspended = self.held.get(&it.class).map_or(0, |held| held.suspended);
-            let is_known = self.proved.contains(&it.class) || suspended > 0;
-            restraint(it).is_some_and(|restraint| restraint.level > 0)
-                || (is_known && it.is_active())
+        let restraint =
+            |neighbour: &Neighbour| self.held.get(&neighbour.class).map(|held| held.restraint);
+        let is_culprit = |neighbour: &&Neighbour| {
+            let suspended = self
+                .held
+                .get(&neighbour.class)
+                .map_or(0, |held| held.suspended);
+            let is_known = self.proved.contains(&neighbour.class) || suspended > 0;
+            restraint(neighbour).is_some_and(|restraint| restraint.level > 0)
+                || (is_known && neighbour.is_active())
         };
         let culprits: Vec<&Neighbour> = neighbours.iter().filter(is_culprit).collect();
-        let is_tightest = |it: &&Neighbour| restraint(it).is_some_and(|it| it.is_tightest());
+        let is_tightest = |neighbour: &&Neighbour| {
+            restraint(neighbour).is_some_and(|restraint| restraint.is_tightest())
+        };
         if !culprits.iter().all(is_tightest) {
             self.limit(&culprits, LEVELS_PER_STEP, symptoms);
             return None;
@@ -311,9 +364,9 @@ impl Watch {
             return None;
         }
         let (kind, suspects) = if !culprits.is_empty() {
-            let classes = culprits.iter().map(|it| it.class);
+            let classes = culprits.iter().map(|culprit| culprit.class);
             (TrialKind::Relief, classes.collect())
-        } else if let Some(suspects) = self.probes.next(neighbours, symptoms.is_stalled()) {
+        } else if let Some(suspects) = self.next_suspects(neighbours, symptoms) {
             (TrialKind::Probe, suspects)
         } else {
             if self.pause == 0 && neighbours.iter().any(Neighbour::is_active) {
@@ -348,7 +401,7 @@ impl Watch {
         neighbours: &[Neighbour],
     ) -> Vec<Action> {
         trial.age += 1;
-        let lag = self.lag();
+        let lag = trial.lag;
         let is_over = trial.age == lag + TRIAL_PERIODS;
         if trial.age > lag {
             trial.after = trial.after + symptoms;
@@ -374,11 +427,24 @@ impl Watch {
                 self.probes.note_in_vain(trial.suspects);
             }
             TrialKind::Weight if is_over => return blame_for_waits(&trial),
+            TrialKind::Probe | TrialKind::Relief if is_over && trial.needs_more_time() => {
+                return vec![self.prolong(trial)];
+            }
             TrialKind::Probe if is_over => self.end_probe(trial),
             TrialKind::Relief if is_over => return self.end_relief(trial),
             _ => self.trial = Some(trial),
         }
         Vec::new()
+    }
+
+    /// Continues a freeze until the service has had the time to work off its queue.
+    fn prolong(&mut self, mut trial: Trial) -> Action {
+        let duration = Duration::from_secs((LONG_LAG - trial.lag).into());
+        let freeze = Action::Freeze(trial.suspects.clone(), duration);
+        trial.lag = LONG_LAG;
+        trial.after = Symptoms::default();
+        self.trial = Some(trial);
+        freeze
     }
 
     fn end_probe(&mut self, trial: Trial) {
@@ -393,7 +459,9 @@ impl Watch {
     /// Limits the suspects. Only a single class is blamed, because a group may include innocent ones.
     fn on_proof(&mut self, trial: &Trial, slowdown: f64, neighbours: &[Neighbour]) -> Vec<Action> {
         let suspects = &trial.suspects[..];
-        let culprits = neighbours.iter().filter(|it| suspects.contains(&it.class));
+        let culprits = neighbours
+            .iter()
+            .filter(|neighbour| suspects.contains(&neighbour.class));
         self.limit(&Vec::from_iter(culprits), LEVELS_AFTER_PROOF, trial.before);
         self.last_pause = 0;
         let &[class] = suspects else {
@@ -431,12 +499,16 @@ impl Watch {
 
     /// Takes back the last relaxation, if it was recent. Returns whether it did.
     fn undo_relaxation(&mut self, needs_limits: bool) -> bool {
-        let is_due = |held: &Restrained| held.restraint.level == 0 || needs_limits;
-        let Some((class, mut held, _)) = self.relaxed.take_if(|(_, held, _)| is_due(held)) else {
+        let is_due = |last: &mut Relaxation| last.before.restraint.level == 0 || needs_limits;
+        let Some(last) = self.relaxed.take_if(is_due) else {
             return false;
         };
-        (held.calm, held.relapses) = (0, held.relapses + 1);
-        self.held.insert(class, held);
+        let restored = Restrained {
+            calm: 0,
+            relapses: last.before.relapses + 1,
+            ..last.before
+        };
+        self.held.insert(last.class, restored);
         self.settle();
         true
     }
@@ -463,7 +535,7 @@ impl Watch {
     }
 
     fn relax_among(&mut self, is_selected: fn(&Restrained) -> bool) {
-        let periods = self.lag() + RELAXATION_PERIODS;
+        let periods_left = self.lag() + RELAXATION_PERIODS;
         let selected = self.held.iter_mut();
         let selected = selected.filter(|(_, held)| is_selected(held) && held.evicted_for == 0);
         let due = selected.filter_map(|(class, held)| {
@@ -474,7 +546,11 @@ impl Watch {
         let Some((_, class, held)) = due.filter(|_| self.relaxed.is_none()) else {
             return;
         };
-        self.relaxed = Some((class, *held, periods));
+        self.relaxed = Some(Relaxation {
+            class,
+            before: *held,
+            periods_left,
+        });
         self.freezes = 0;
         held.calm = 0;
         match held.restraint.level.checked_sub(1) {
