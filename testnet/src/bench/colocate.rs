@@ -126,10 +126,14 @@ impl Run {
     fn values(&self) -> [f64; 4] {
         let periods = || self.periods.iter();
         [
-            mean(periods().map(|it| it.used)),
-            share(periods().flat_map(|it| &it.slow).map(|slow| *slow <= 0.05)),
+            mean(periods().map(|period| period.used)),
+            share(
+                periods()
+                    .flat_map(|period| &period.slow)
+                    .map(|slow| *slow <= 0.05),
+            ),
             self.absorbed,
-            mean(periods().map(|it| it.work)),
+            mean(periods().map(|period| period.work)),
         ]
     }
 }
@@ -150,7 +154,10 @@ fn table(case: &str, runs: &[(Policy, Vec<Run>)]) -> Table {
     table.aim(&[case], 0, Bound::AtLeast(0.9));
     table.aim(&[case], 1, Bound::AtLeast(0.98));
     table.aim(&[case], 2, Bound::AtMost(5.0));
-    let work = |policy| works.iter().find(|it| it.0 == policy).map(|it| it.1);
+    let work = |policy| {
+        let found = works.iter().find(|(other, _)| *other == policy);
+        found.map(|(_, work)| *work)
+    };
     for (rival, least) in [(Policy::Peak, 2.0), (Policy::Threshold, 1.5)] {
         if let Some((ours, theirs)) = work(Policy::Guard).zip(work(rival)) {
             let measure = format!("{case}: batch work / that of \"{}\"", rival.label());
@@ -164,9 +171,9 @@ fn table(case: &str, runs: &[(Policy, Vec<Run>)]) -> Table {
 fn write_plots(dir: &Path, case: &str, runs: &[(Policy, Vec<Run>)]) -> Result<(), BenchError> {
     type Reading = fn(&Period) -> f64;
     let readings: [(&str, &str, Reading); 2] = [
-        ("work", "batch work, % of the CPU", |it| it.work),
-        ("slow", "slow requests, %", |it| {
-            mean(it.slow.iter().copied())
+        ("work", "batch work, % of the CPU", |period| period.work),
+        ("slow", "slow requests, %", |period| {
+            mean(period.slow.iter().copied())
         }),
     ];
     for (name, axis, reading) in readings {
@@ -195,8 +202,8 @@ async fn compare(
     run: impl AsyncFn(Policy, u64) -> Result<Run, BenchError>,
 ) -> Result<Table, BenchError> {
     let policies = Policy::value_variants().iter();
-    let policies = policies.filter(|it| args.policy.is_empty() || args.policy.contains(it));
-    let mut all: Vec<(Policy, Vec<Run>)> = policies.map(|it| (*it, Vec::new())).collect();
+    let policies = policies.filter(|policy| args.policy.is_empty() || args.policy.contains(policy));
+    let mut all: Vec<(Policy, Vec<Run>)> = policies.map(|policy| (*policy, Vec::new())).collect();
     for round in 1..=args.rounds {
         for (policy, runs) in &mut all {
             eprintln!("  round {round} of {}, {}", args.rounds, policy.label());
@@ -220,7 +227,7 @@ pub(crate) async fn run(args: &Args) -> Result<ExitCode, BenchError> {
     }
     let mut missed = 0;
     let parts = Part::value_variants().iter();
-    for part in parts.filter(|it| args.parts.is_empty() || args.parts.contains(it)) {
+    for part in parts.filter(|part| args.parts.is_empty() || args.parts.contains(part)) {
         let value = part.to_possible_value().unwrap_or_default();
         let name = value.get_name();
         println!(

@@ -2,31 +2,36 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::clients::{Client, SERVERS, Server};
-use super::live::{PROGRAMS, request_cost};
-use super::{BenchError, Bound, STARLING, Table, Unit};
+use super::live::request_cost;
+use super::{BenchError, Bound, STARLING, Table, Unit, mean};
 use crate::bench::real::lab::{Lab, Setup, merged, on, pause};
 
+const PROGRAMS: &[&str] = &["taskset", "setpriv", "xz", "dd"];
 const TRIALS: u32 = 10;
-/// The part of the core that the database uses.
+/// The `p95` target of the database, and the part of the core that its queries use when they do not overlap.
+const TARGET: Duration = Duration::from_millis(100);
 const LOAD: f64 = 0.25;
 /// The seconds for which the innocent neighbours run alone, and the most for which the noisy one runs.
 const CALM: u64 = 12;
-const NOISY: u64 = 40;
-/// Each resource, and a program that takes it from the database.
-const CULPRITS: [(&str, &str); 2] = [
-    (
-        "cpu",
-        "for i in 1 2 3 4; do while :; do xz -c sample >/dev/null; done & done; wait",
-    ),
-    (
-        "disk",
-        "trap 'rm -f big.*' TERM; for i in 1 2 3 4; do while :; do dd if=/dev/zero of=big.$i bs=64M count=8 oflag=direct 2>/dev/null; done & done; wait",
-    ),
+const NOISY: u64 = 60;
+const CULPRITS: [Culprit; 2] = [
+    // With the weight of a batch task, the compressors would not slow the database. They therefore leave their group.
+    Culprit {
+        resource: "cpu",
+        script: "cd /sys/fs/cgroup; [ -e cgroup.procs ] || cd cpu; echo $$ >cgroup.procs; \
+            for i in 1 2 3 4 5 6 7 8; do xz -1 </dev/urandom >/dev/null & done; wait",
+    },
+    Culprit {
+        resource: "disk",
+        script: "trap 'rm -f big.*' TERM; for i in 1 2 3 4; do while :; do \
+            dd if=/dev/zero of=big.$i bs=64M count=8 oflag=direct 2>/dev/null; done & done; wait",
+    },
 ];
 /// Neighbours that are idle, or compute or write a little.
 const INNOCENT: [&str; 4] = [
@@ -36,42 +41,60 @@ const INNOCENT: [&str; 4] = [
     "while sleep 1; do dd if=/dev/zero of=small bs=512k count=1 conv=fsync 2>/dev/null; done",
 ];
 
-/// Runs one noisy neighbour beside the innocent ones, each as a new class. Returns whether it was named, and the number
-/// of other classes that were.
+/// A program that takes a resource from the database.
+struct Culprit {
+    resource: &'static str,
+    script: &'static str,
+}
+
+/// The result of one trial.
+#[derive(Debug)]
+struct Verdict {
+    /// The seconds after which the culprit was named.
+    named_after: Option<u64>,
+    /// The number of other classes that were named.
+    innocent: usize,
+}
+
+/// Runs a culprit beside the innocent neighbours, each as a new class.
 async fn trial(
     lab: &Lab,
     db: &Client,
-    name: &str,
-    script: &str,
-) -> Result<(bool, usize), BenchError> {
+    culprit: &Culprit,
+    number: u32,
+) -> Result<Verdict, BenchError> {
+    let name = format!("{}{number}", culprit.resource);
     let quiet = format!("quiet-{name}-");
     let mut jobs = Vec::new();
     for (at, script) in INNOCENT.iter().enumerate() {
-        jobs.push(
-            lab.submit(&format!("{quiet}{at}"), script, &on(SERVERS))
-                .await?,
-        );
+        let name = format!("{quiet}{at}");
+        jobs.push(lab.submit(&name, script, &on(SERVERS)).await?);
     }
     pause(CALM).await;
     let keys = merged(on(SERVERS), &json!({ "grace": "1s" }));
-    jobs.push(lab.submit(name, script, &keys).await?);
-    let mut named = Vec::new();
-    for _ in 0..NOISY {
+    jobs.push(lab.submit(&name, culprit.script, &keys).await?);
+    let mut verdict = Verdict {
+        named_after: None,
+        innocent: 0,
+    };
+    for second in 1..=NOISY {
         pause(1).await;
-        named = lab.client().job_performance(&db.job).await?.slowed_by;
-        if named.iter().any(|it| it.class == name) {
+        let named = lab.client().job_performance(&db.job).await?.slowed_by;
+        let innocent = named.iter().filter(|noisy| noisy.class.starts_with(&quiet));
+        verdict.innocent = verdict.innocent.max(innocent.count());
+        if named.iter().any(|noisy| noisy.class == name) {
+            verdict.named_after = Some(second);
             break;
         }
     }
     for job in jobs {
         lab.cluster.end(&job).await?;
     }
-    let innocent = named.iter().filter(|it| it.class.starts_with(&quiet));
-    Ok((named.iter().any(|it| it.class == name), innocent.count()))
+    Ok(verdict)
 }
 
 async fn measure(lab: &Lab, is_verbose: bool) -> Result<Table, BenchError> {
-    let db = Server::Postgres.start(lab).await?;
+    let db = Server::Postgres.start(lab, TARGET).await?;
     let rate = LOAD / request_cost(&db).await?;
     let seconds = 2 * (CALM + NOISY) * u64::from(TRIALS) * CULPRITS.len() as u64;
     let load = Arc::clone(&db).send(Instant::now(), vec![rate; seconds as usize], 1);
@@ -79,23 +102,22 @@ async fn measure(lab: &Lab, is_verbose: bool) -> Result<Table, BenchError> {
         let mut table = Table::new(&[
             ("named, of 10", Unit::Count),
             ("innocent named, of 40", Unit::Count),
+            ("mean time to name", Unit::Seconds),
         ]);
-        for (resource, script) in CULPRITS {
-            let (mut named, mut blamed) = (0, 0);
+        for culprit in &CULPRITS {
+            let (mut times, mut innocent) = (Vec::new(), 0);
             for number in 0..TRIALS {
-                let result = trial(lab, &db, &format!("{resource}{number}"), script).await?;
+                let verdict = trial(lab, &db, culprit, number).await?;
                 if is_verbose {
-                    eprintln!(
-                        "    {resource} {number}: named {}, innocent {}",
-                        result.0, result.1
-                    );
+                    eprintln!("    {} {number}: {verdict:?}", culprit.resource);
                 }
-                named += u32::from(result.0);
-                blamed += result.1;
+                times.extend(verdict.named_after.map(|seconds| seconds as f64));
+                innocent += verdict.innocent;
             }
-            table.add(resource, STARLING, &[named.into(), blamed as f64]);
-            table.aim(&[resource], 0, Bound::AtLeast(9.0));
-            table.aim(&[resource], 1, Bound::AtMost(1.0));
+            let values = [times.len() as f64, innocent as f64, mean(times.into_iter())];
+            table.add(culprit.resource, STARLING, &values);
+            table.aim(&[culprit.resource], 0, Bound::AtLeast(9.0));
+            table.aim(&[culprit.resource], 1, Bound::AtMost(1.0));
         }
         Ok(table)
     };

@@ -23,8 +23,6 @@ use crate::bench::targets::live::HOST;
 /// The machine with the clients, and the one with the servers.
 const CLIENTS: usize = 0;
 pub(super) const SERVERS: usize = 1;
-/// The `p95` target of each server.
-pub(super) const TARGET: Duration = Duration::from_millis(100);
 /// A request without a response after this time has failed.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of connections to a server.
@@ -73,9 +71,9 @@ async fn address_of(lab: &Lab, name: &str) -> Result<SocketAddr, BenchError> {
 }
 
 impl Server {
-    /// Starts the server as a service with a target, and returns a client that has sent a request.
-    pub(super) async fn start(self, lab: &Lab) -> Result<Arc<Client>, BenchError> {
-        let target = json!({ "p95": format!("{}ms", TARGET.as_millis()), "by_name": true });
+    /// Starts the server as a service with a `p95` target, and returns a client that has sent a request.
+    pub(super) async fn start(self, lab: &Lab, p95: Duration) -> Result<Arc<Client>, BenchError> {
+        let target = json!({ "p95": format!("{}ms", p95.as_millis()), "by_name": true });
         let keys = merged(on(SERVERS), &json!({ "target": target }));
         let (job, address, first) = match self {
             Self::Nginx => {

@@ -9,11 +9,11 @@ use futures::future::join_all;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
-use super::clients::{Client, SERVERS, Server, TARGET};
-use super::{BenchError, PERIOD, Period, Policy, Run, STEP_PERIODS, schedule, share};
+use super::clients::{Client, SERVERS, Server};
+use super::{BenchError, PEAK, PERIOD, Period, Policy, Run, STEP_PERIODS, schedule, share};
 use crate::bench::real::lab::{Lab, Setup, merged, on};
 
-pub(super) const PROGRAMS: &[&str] = &[
+const PROGRAMS: &[&str] = &[
     "taskset",
     "setpriv",
     "nginx",
@@ -22,6 +22,8 @@ pub(super) const PROGRAMS: &[&str] = &[
     "xz",
     "dd",
 ];
+/// The `p95` target of each server.
+const TARGET: Duration = Duration::from_millis(100);
 /// The name and one item of each queue.
 const QUEUES: [(&str, &str); 3] = [
     ("compile", "gcc -O2 -c source.c -o /dev/null"),
@@ -44,8 +46,8 @@ fn core_times() -> Result<(f64, f64), BenchError> {
         fs::read_to_string("/proc/stat").map_err(BenchError::io("cannot read /proc/stat"))?;
     let line = text
         .lines()
-        .find(|it| it.starts_with(&format!("cpu{SERVERS} ")));
-    let fields = line.into_iter().flat_map(|it| it.split(' '));
+        .find(|line| line.starts_with(&format!("cpu{SERVERS} ")));
+    let fields = line.into_iter().flat_map(|line| line.split(' '));
     let ticks: Vec<f64> = fields.flat_map(str::parse).collect();
     let [user, nice, system, idle, waiting, hard, soft, ..] = ticks[..] else {
         return Err(BenchError::Wrong("two cores are required".to_owned()));
@@ -76,6 +78,34 @@ pub(super) async fn request_cost(client: &Client) -> Result<f64, BenchError> {
     Ok(cost_of(requests).await? / f64::from(CALIBRATION_REQUESTS))
 }
 
+/// Sends each server an equal part of the load of each period. Returns the latencies by server and second.
+async fn send_all(
+    clients: &[(Arc<Client>, f64)],
+    origin: Instant,
+    loads: &[f64],
+    seed: u64,
+) -> Vec<Vec<Vec<f64>>> {
+    let senders = clients.iter().map(|(client, cost)| {
+        let rate = |load: &f64| [load / clients.len() as f64 / cost; PERIOD as usize];
+        Arc::clone(client).send(origin, loads.iter().flat_map(rate).collect(), seed)
+    });
+    join_all(senders).await
+}
+
+/// Scales the costs until the peak load uses its part of the core. Requests that overlap cost more than single ones.
+async fn correct_costs(clients: &mut [(Arc<Client>, f64)]) -> Result<(), BenchError> {
+    // The first attempt may saturate the core, which hides a part of the error.
+    for seed in 0..2 {
+        let (busy_before, total_before) = core_times()?;
+        send_all(clients, Instant::now(), &[PEAK], seed).await;
+        let (busy, total) = core_times()?;
+        for (_, cost) in &mut *clients {
+            *cost *= (busy - busy_before) / (total - total_before) / PEAK;
+        }
+    }
+    Ok(())
+}
+
 /// The control group in which a rival confines all batch tasks. They yield to every other program.
 struct Confinement(PathBuf);
 
@@ -96,9 +126,9 @@ impl Confinement {
 
     fn allow(&self, cores: f64) -> Result<(), BenchError> {
         let mut files = ["cpu.cfs_quota_us", "cpu.max"]
-            .map(|it| self.0.join(it))
+            .map(|name| self.0.join(name))
             .into_iter();
-        let file = files.find(|it| it.exists()).unwrap_or_default();
+        let file = files.find(|file| file.exists()).unwrap_or_default();
         // Both versions have a period of 100 ms.
         fs::write(file, format!("{:.0}", 1e5 * cores))
             .map_err(BenchError::io("cannot limit a control group"))
@@ -143,7 +173,7 @@ async fn start_queues(
     costs: Vec<f64>,
     group: Option<&Confinement>,
 ) -> Result<Vec<(String, f64)>, BenchError> {
-    let join = group.map(|it| format!("echo $$ >{}/cgroup.procs; ", it.0.display()));
+    let join = group.map(|group| format!("echo $$ >{}/cgroup.procs; ", group.0.display()));
     let mut queues = Vec::new();
     for ((name, item), cost) in QUEUES.into_iter().zip(costs) {
         let mut keys = merged(on(SERVERS), &json!({ "count": QUEUE_LENGTH }));
@@ -190,23 +220,20 @@ async fn measure(
     let costs = item_costs(lab).await?;
     let mut clients = Vec::new();
     for server in [Server::Nginx, Server::Postgres, Server::Redis] {
-        let client = server.start(lab).await?;
+        let client = server.start(lab, TARGET).await?;
         let cost = request_cost(&client).await?;
         if is_verbose {
             eprintln!("    {server:?}: {:.1} ms per request", 1e3 * cost);
         }
         clients.push((client, cost));
     }
+    correct_costs(&mut clients).await?;
     let queues = match policy {
         Policy::Alone => Vec::new(),
         _ => start_queues(lab, costs, group).await?,
     };
     let loads = [vec![schedule()[0]; WARM_UP], schedule()].concat();
     let origin = Instant::now();
-    let senders = clients.iter().map(|(client, cost)| {
-        let rate = |load: &f64| [load / clients.len() as f64 / cost; PERIOD as usize];
-        Arc::clone(client).send(origin, loads.iter().flat_map(rate).collect(), seed)
-    });
     let observe = async {
         let mut readings = Vec::new();
         for (at, load) in (1..).zip(&loads) {
@@ -223,14 +250,14 @@ async fn measure(
         }
         Ok::<_, BenchError>(readings)
     };
-    let (latencies, readings) = tokio::join!(join_all(senders), observe);
+    let (latencies, readings) = tokio::join!(send_all(&clients, origin, &loads, seed), observe);
     let (readings, length) = (readings?, PERIOD as usize);
     let periods = (WARM_UP..loads.len()).map(|at| {
         let ((busy, total), work) = readings[at];
         let ((busy_before, total_before), work_before) = readings[at - 1];
         let slow = latencies
             .iter()
-            .map(|it| slow_share(&it[at * length..][..length]));
+            .map(|seconds| slow_share(&seconds[at * length..][..length]));
         Period {
             used: (busy - busy_before) / (total - total_before),
             work: (work - work_before) / f64::from(PERIOD),

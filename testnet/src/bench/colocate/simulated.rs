@@ -57,7 +57,7 @@ fn start(machines: u32, policy: Policy, seed: u64) -> Result<Cluster, String> {
     cluster.advance(FORMED + 2.0 * START);
     for (at, (name, seconds, disk_wait)) in QUEUES.into_iter().enumerate() {
         let mut program = Program::linear(ITEM_CORES, 0.0);
-        program.work = [0.7, 1.0, 1.3].map(|it| it * seconds).into();
+        program.work = [0.7, 1.0, 1.3].map(|factor| factor * seconds).into();
         let mut workload = Workload::compute(program);
         (workload.disk_wait, workload.io_rate) = (disk_wait, 20 << 20);
         let mut spec = spec(&workload, name);
@@ -84,7 +84,10 @@ fn set_load(cluster: &mut Cluster, policy: Policy, load: f64) {
     let Some(allowance) = policy.allowance(load) else {
         return;
     };
-    let items: usize = QUEUES.iter().map(|it| world.load(it.0).sizes.len()).sum();
+    let items: usize = QUEUES
+        .iter()
+        .map(|(name, ..)| world.load(name).sizes.len())
+        .sum();
     let each = (allowance * cores / items.max(1) as f64).min(ITEM_CORES);
     for (name, _, disk_wait) in QUEUES {
         world.change_workload(name, |workload| {
@@ -100,8 +103,8 @@ fn set_load(cluster: &mut Cluster, policy: Policy, load: f64) {
 fn slow_share(cluster: &Cluster, name: &str, from: usize, seconds: usize) -> f64 {
     let load = cluster.world.load(name);
     let records = || load.minutes.iter().skip(from).take(seconds);
-    let requests: u64 = records().map(|it| it.requests).sum();
-    records().map(|it| it.slow).sum::<u64>() as f64 / requests.max(1) as f64
+    let requests: u64 = records().map(|record| record.requests).sum();
+    records().map(|record| record.slow).sum::<u64>() as f64 / requests.max(1) as f64
 }
 
 pub(super) fn run(machines: u32, policy: Policy, seed: u64) -> Result<Run, BenchError> {
@@ -115,8 +118,11 @@ pub(super) fn run(machines: u32, policy: Policy, seed: u64) -> Result<Run, Bench
             cluster.advance(cluster.now() + 1.0);
         }
         let used = |name: &str| cluster.world.load(name).used;
-        let served: f64 = SERVICES.iter().map(|it| used(it.0)).sum();
-        readings.push((served, QUEUES.iter().map(|it| used(it.0)).sum::<f64>()));
+        let served: f64 = SERVICES.iter().map(|(name, ..)| used(name)).sum();
+        readings.push((
+            served,
+            QUEUES.iter().map(|(name, ..)| used(name)).sum::<f64>(),
+        ));
     }
     // The last requests are answered.
     cluster.advance(cluster.now() + f64::from(PERIOD));
