@@ -169,6 +169,29 @@ fn check_best_effort(guest: &mut Guest, purpose: &str, ordinary: &[Task; 2]) {
     }
 }
 
+/// Each kind of batch task yields to each kind of service.
+fn check_batch(guest: &mut Guest) {
+    for service_kind in KINDS {
+        let service = Task::start(guest, "open", service_kind, "service", "restart = 'always'");
+        for kind in KINDS {
+            let purpose = format!("beside-{service_kind}");
+            let batch = Task::start(guest, "open", kind, &purpose, "");
+            guest.until(&format!("grep -x 1 {}/cpu.weight", batch.cgroup()));
+            before_and_after_a_reload(guest, |guest| {
+                let [yielded, taken] = cpu_shares(guest, [&batch, &service]);
+                assert!(
+                    yielded < taken / 2.0,
+                    "{} got {yielded}, and {} {taken}",
+                    batch.job,
+                    service.job
+                );
+            });
+            guest.ok(&format!("starling stop {}", batch.job));
+        }
+        guest.ok(&format!("starling stop {}", service.job));
+    }
+}
+
 fn check_isolation(guest: &mut Guest, ordinary: &[Task; 2]) {
     guest.ok("systemd-run busybox httpd -f -p 8000; starling project set shop --isolated --quota memory=64MiB");
     let tasks = start_each(guest, "shop", "isolated", "request = { memory = '8MiB' }");
@@ -267,6 +290,7 @@ fn the_guard_takes_each_step_against_processes_and_containers() {
         return;
     };
     let guest = &mut boot(&lab);
+    check_batch(guest);
     guest.ok(SERVICE);
     for kind in KINDS {
         check_guard(guest, kind);

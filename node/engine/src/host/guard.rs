@@ -36,6 +36,8 @@ pub(super) struct Protection {
     guard: Guard,
     /// Whether a task has the priority of a service.
     has_services: bool,
+    /// Whether such a task worked in the last period. A control group from the start makes short tasks slower.
+    has_busy_services: bool,
     /// The classes that run here or are restrained.
     names: SortedMap<ClassId, Names>,
     /// The classes on this host that have a noisy neighbour anywhere.
@@ -62,7 +64,7 @@ impl Protection {
     fn job_name(&self, class: ClassId) -> &str {
         self.names
             .get(&class)
-            .map_or("a service", |it| &it.job_name)
+            .map_or("a service", |names| &names.job_name)
     }
 }
 
@@ -138,12 +140,20 @@ impl Host {
         let (services, neighbours) = self.measure_period(ctx.now);
         let learned = learned_profiles(ctx);
         let protection = &mut self.protection;
-        let victims = learned.into_iter().flat_map(|it| it.all_victims());
+        let victims = learned
+            .into_iter()
+            .flat_map(|profiles| profiles.all_victims());
         protection.victims = victims
             .filter(|class| self.held.classes().contains_key(class))
             .collect();
-        protection.has_services = services.iter().any(|it| it.priority >= Priority::Service);
+        let is_protected = |service: &&Service| service.priority >= Priority::Service;
+        let protected = || services.iter().filter(is_protected);
+        protection.has_services = protected().next().is_some();
+        protection.has_busy_services = protected().any(|service| service.symptoms.has_work());
         let actions = protection.guard.step(&services, &neighbours);
+        if !services.is_empty() {
+            tracing::trace!(?services, ?neighbours, ?actions, "guard period");
+        }
         self.update_names(!services.is_empty());
         let has_acted = !actions.is_empty();
         for (service, action) in actions {
@@ -163,7 +173,10 @@ impl Host {
                 continue;
             }
             let (class, priority) = (held.demand().class, held.priority());
-            let target = self.jobs.spec(&task.job).and_then(|it| latency_target(it));
+            let target = self
+                .jobs
+                .spec(&task.job)
+                .and_then(|spec| latency_target(spec));
             if target.is_some() || priority >= Priority::Service {
                 let service = services.entry(class).or_insert(Service {
                     class,
@@ -194,7 +207,7 @@ impl Host {
         names.retain(|class, _| guard.restraint(*class, Priority::BestEffort).is_some());
         for (task, held) in self.held.open().filter(|_| is_needed) {
             let class = held.demand().class;
-            let is_known = names.get(&class).is_some_and(|it| it.job == task.job);
+            let is_known = names.get(&class).is_some_and(|known| known.job == task.job);
             if let Some(spec) = self.jobs.spec(&task.job).filter(|_| !is_known) {
                 let own = Names {
                     class: held.class_name().to_owned(),

@@ -216,6 +216,31 @@ pub(crate) async fn weights_follow_requests() {
     world.finish().await;
 }
 
+/// A service in a container competes with that parent.
+pub(crate) async fn processes_that_all_yield_lower_the_weight_of_their_parent() {
+    let mut world = World::new().await;
+    let mut launch = world.sh(25, "echo $$; exec sleep 60");
+    launch.resize(TaskLimits {
+        yields: true,
+        ..TaskLimits::new(50, None, None)
+    });
+    world.start(launch);
+    let pid: u32 = world.output_of(25).await.trim().parse().unwrap();
+    if let Some(text) = warning(&mut world).await {
+        skipped(&text);
+        return world.finish().await;
+    }
+    let is_lowered = || has_weight(cpu_group(pid).parent().unwrap().to_owned(), ["51", "5"]);
+    until(is_lowered).await;
+    start_with_request(&mut world, 26, 100, false).await;
+    for (index, expected) in [(26, false), (25, true)] {
+        until(|| is_lowered() == expected).await;
+        world.executor().stop(key(index).0, 1, Outcome::Stopped);
+        assert_eq!(world.ended(index).await, Outcome::Stopped);
+    }
+    world.finish().await;
+}
+
 pub(crate) async fn a_best_effort_task_has_the_lowest_priority() {
     const SCHED_IDLE: &str = "5";
     let mut world = World::new().await;

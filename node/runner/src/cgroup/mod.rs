@@ -41,6 +41,8 @@ const DESTROY_TRIES: u32 = 100;
 const DESTROY_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The file that lists a group's processes. Writing a PID to it moves that process into the group.
 const MEMBERS: &str = "cgroup.procs";
+/// The CPU weight that systemd gives to a scope, in millicores.
+const SCOPE_WEIGHT: u32 = 1_000;
 /// The remedy shown when limits are unavailable.
 const REMEDY: &str = "run the daemon as root, or as the service installed by the package or by `starling service install`";
 
@@ -157,11 +159,8 @@ impl Limiter {
         match &cpu {
             Ok(cpu) if is_best_effort => make_idle(cpu.base()),
             Ok(cpu) => {
-                // The tasks may reserve every core, so together they have that weight. If the kernel has no weights,
-                // the first task that needs one reports it.
-                let cores = thread::available_parallelism().map_or(1, usize::from);
-                let millis = u32::try_from(cores * 1_000).unwrap_or(u32::MAX);
-                let _ = cpu.weigh_cpu(cpu.base(), millis);
+                // If the kernel has no weights, the first task that needs one reports it.
+                let _ = cpu.weigh_cpu(cpu.base(), full_weight());
             }
             Err(_) => {}
         }
@@ -243,6 +242,16 @@ impl Limiter {
         (group, warnings)
     }
 
+    /// Sets the CPU weight of the groups that contain all tasks, in millicores. `None` restores their own.
+    pub(crate) fn weigh_parents(&self, millis: Option<u32>, tag: &str) {
+        let Ok(cpu) = &self.cpu else { return };
+        let _ = cpu.weigh_cpu(cpu.base(), millis.unwrap_or_else(full_weight));
+        let parent = cpu.base().parent();
+        if let Some(scope) = parent.filter(|parent| systemd::is_scope(parent, tag)) {
+            let _ = cpu.weigh_cpu(scope, millis.unwrap_or(SCOPE_WEIGHT).min(SCOPE_WEIGHT));
+        }
+    }
+
     /// Sets or removes the temporary limits of a task. Returns whether it has got a further group to join.
     pub(crate) fn throttle(&self, group: &mut TaskGroup, throttle: Throttle) -> bool {
         if std::mem::replace(&mut group.throttle, throttle) == throttle {
@@ -308,6 +317,12 @@ pub fn is_limited() -> bool {
     hierarchies
         .v2()
         .is_some_and(|hierarchy| hierarchy.root().is_none())
+}
+
+/// The CPU weight of all tasks together, in millicores. They may reserve every core.
+fn full_weight() -> u32 {
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    u32::try_from(cores * 1_000).unwrap_or(u32::MAX)
 }
 
 fn base_name(tag: &str, is_best_effort: bool) -> String {

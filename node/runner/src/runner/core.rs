@@ -87,6 +87,8 @@ pub(super) struct Runner {
     limiters: SortedMap<bool, Limiter>,
     /// Whether [`Timer::Weigh`] is pending.
     is_weighing: bool,
+    /// Whether the groups above all tasks have a lowered CPU weight.
+    do_parents_yield: bool,
     timers: Timers,
     kills: MemoryKills,
     tasks: SortedMap<Key, Entry>,
@@ -151,6 +153,7 @@ impl Runner {
             tidying: false,
             limiters: SortedMap::new(),
             is_weighing: false,
+            do_parents_yield: false,
             timers: Timers::default(),
             kills: MemoryKills::new(now),
             queue: VecDeque::new(),

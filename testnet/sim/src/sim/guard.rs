@@ -52,6 +52,12 @@ pub(super) fn may_limit(runs: &Runs, resize: &Resize, specified: Option<u32>) ->
 }
 
 impl World {
+    /// Whether a task runs with a lowered CPU weight.
+    pub fn yields(&self, task: TaskId) -> bool {
+        let mut placed = self.live().filter_map(|machine| machine.tasks.get(&task));
+        placed.any(Runs::yields)
+    }
+
     pub(super) fn freeze(&mut self, at: u32, tasks: &[(TaskId, Epoch)], duration: Duration) {
         for (task, epoch) in tasks {
             let runs = self.machines.at_mut(at).tasks.get_mut(task);

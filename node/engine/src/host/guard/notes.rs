@@ -46,7 +46,10 @@ impl Host {
     pub(crate) fn guard_step(&self, task: TaskId) -> Option<Step> {
         let held = self.held.get(&task).filter(|held| !held.is_finished())?;
         let step = self.restraint_of(held)?.1.step();
-        let is_exempt = self.jobs.spec(&task.job).is_none_or(|it| has_checks(it));
+        let is_exempt = self
+            .jobs
+            .spec(&task.job)
+            .is_none_or(|spec| has_checks(spec));
         (step >= Step::Frozen || !is_exempt).then_some(step)
     }
 
@@ -64,7 +67,7 @@ impl Host {
             }
             _ => format!("because {service_name} misses its target otherwise"),
         };
-        let service = self.protection.names.get(&service).map(|it| it.job);
+        let service = self.protection.names.get(&service).map(|names| names.job);
         GuardNote {
             job,
             restraint: service.map(|service| (restraint.step(), service)),
@@ -81,8 +84,10 @@ impl Host {
                 .protection
                 .guard
                 .restraint(*class, Priority::BestEffort);
-            let evicted = restraint.filter(|(_, it)| it.step() == Step::Evicted);
-            if let Some(restraint) = evicted.filter(|it| self.held.classes().contains_key(&it.0)) {
+            let evicted = restraint.filter(|(_, restraint)| restraint.step() == Step::Evicted);
+            if let Some(restraint) =
+                evicted.filter(|(service, _)| self.held.classes().contains_key(service))
+            {
                 notes.insert(names.job, self.note(names.job, &names.job_name, restraint));
             }
         }

@@ -17,7 +17,9 @@ const QUIET_WEIGHT: u32 = 2_000;
 pub(super) fn has_checks(spec: &JobSpec) -> bool {
     spec.health.is_some()
         || spec.has_ready_check()
-        || spec.containers().any(|it| it.health.is_some())
+        || spec
+            .containers()
+            .any(|container| container.health.is_some())
 }
 
 /// The weight that a job has chosen for its container, in millicores.
@@ -45,6 +47,7 @@ fn at_start(task: TaskId, epoch: Epoch, spec: &JobSpec) -> Resize {
         epoch,
         size: spec.need,
         weight: chosen_weight(spec).unwrap_or_else(|| spec.main_need().cpu),
+        yields: false,
         cpu_limit: spec.cpu_limit,
         memory_limit: spec.memory_limit,
         disk_limit: None,
@@ -60,11 +63,14 @@ impl Host {
         }
     }
 
-    /// Restrains a task that starts, because it may be too short to be restrained later. Releases one that is being
-    /// stopped, so that it can use its grace period.
+    /// Gives a task that starts its lower weight and its limits at once. Each of its threads would otherwise compete with
+    /// a whole service for up to a second. Releases a task that is being stopped, so that it can use its grace period.
     pub(in crate::host) fn follow_restraint(&mut self, task: TaskId, ctx: &mut Ctx<'_>) {
-        let held = self.held.get(&task);
-        if held.is_some_and(|held| self.restraint_of(held).is_some()) {
+        let must_yield = |held: &Allocation| {
+            (self.protection.has_busy_services && held.priority() == Priority::Batch)
+                || self.restraint_of(held).is_some()
+        };
+        if self.held.get(&task).is_some_and(must_yield) {
             self.reapply(task, ctx);
         }
     }
@@ -76,7 +82,7 @@ impl Host {
         });
         let steps = lower.map(|(task, held)| (*task, self.restraint_of(held)));
         for (task, restraint) in steps.collect::<Vec<_>>() {
-            if restraint.is_some_and(|(_, it)| it.step() > Step::Weight) {
+            if restraint.is_some_and(|(_, restraint)| restraint.step() > Step::Weight) {
                 // The run times of this period do not show the speed of any class.
                 self.monitor.note_throttled(ctx.now);
             }
@@ -113,20 +119,22 @@ impl Host {
         let restraint = self.restraint_of(held).map(|(_, restraint)| restraint);
         let restraint = restraint.filter(|_| *held.stage() != Stage::Stopping && !has_checks(spec));
         let working_set = held.usage.as_ref().map_or(0, |meter| meter.working_set());
-        let cpu_limit = restraint.and_then(|it| it.cpu_limit());
-        let weight = self.weight(held, own_weight(held, size, spec), restraint);
+        let cpu_limit = restraint.and_then(|restraint| restraint.cpu_limit());
+        let own = own_weight(held, size, spec);
+        let weight = self.weight(held, own, restraint);
         let next = Resize {
             task,
             epoch: held.epoch,
             size,
             weight: chosen_weight(spec).unwrap_or(weight),
+            yields: weight < own,
             cpu_limit: cpu_limit.into_iter().chain(spec.cpu_limit).min(),
             // No limit is the highest limit.
             memory_limit: held.applied.map_or(spec.memory_limit, |applied| {
                 Some(applied.memory_limit?.max(spec.memory_limit?))
             }),
-            disk_limit: restraint.and_then(|it| it.disk_limit()),
-            cache_limit: restraint.and_then(|it| it.cache_limit(working_set)),
+            disk_limit: restraint.and_then(|restraint| restraint.disk_limit()),
+            cache_limit: restraint.and_then(|restraint| restraint.cache_limit(working_set)),
         };
         if let Some(held) = self.held.get_mut(&task)
             && held.applied.replace(next) != Some(next)

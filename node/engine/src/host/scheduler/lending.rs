@@ -23,7 +23,7 @@ impl Allocation {
     /// The part of its reservation that it is expected to use. `cpu` gives the CPU from the reserved amount.
     fn expected(&self, cpu: impl Fn(&Self, u32) -> u32) -> Resources {
         let reserves = self.reserves();
-        let peak = self.usage.as_ref().and_then(|it| it.predicted_peak());
+        let peak = self.usage.as_ref().and_then(|meter| meter.predicted_peak());
         Resources {
             cpu: cpu(self, reserves.cpu),
             memory: peak.map_or(reserves.memory, |peak| peak.min(reserves.memory)),
@@ -82,7 +82,10 @@ impl Host {
     /// The CPU that a task of this priority could take from batch tasks, in millicores.
     pub(super) fn cpu_below(&self, priority: Priority, ctx: &Ctx<'_>) -> u32 {
         let outranks = ctx.config.has_guard && priority > Priority::Batch;
-        let lower = self.held.open().filter(|it| outranks && it.1.can_borrow());
+        let lower = self
+            .held
+            .open()
+            .filter(|(_, held)| outranks && held.can_borrow());
         lower.map(|(_, held)| held.reserves().cpu).sum()
     }
 
@@ -155,7 +158,8 @@ impl Host {
         let mut victims = Vec::new();
         if self.held.best_effort() != Resources::default() {
             let mut left = self.left_by(|held, reserved| held.cpu.lowest(reserved), ctx);
-            let tasks = self.by_age(|it| it.is_preemptible() && is_best_effort(it.priority()));
+            let tasks =
+                self.by_age(|held| held.is_preemptible() && is_best_effort(held.priority()));
             for (task, request) in tasks {
                 match request.fits(&left) {
                     true => left = left.minus(&request),
@@ -169,7 +173,7 @@ impl Host {
                 _ => held.cpu.lasting(held.reserves().cpu),
             });
             let mut left = lasting.fold(ctx.gossip.my_fixed().capacity.cpu, u32::saturating_sub);
-            for (task, request) in self.by_age(|it| it.is_preemptible() && it.borrows_cpu()) {
+            for (task, request) in self.by_age(|held| held.is_preemptible() && held.borrows_cpu()) {
                 match left.checked_sub(request.cpu / LEAST_SHARE_DIVISOR) {
                     Some(rest) => left = rest,
                     None => victims.push(task),

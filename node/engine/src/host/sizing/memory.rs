@@ -69,7 +69,8 @@ impl Host {
         let Some((_, spec)) = sibling.filter(|(_, spec)| !spec.sharing.gang) else {
             return most;
         };
-        let working_set = |held: &Allocation| held.usage.as_ref().map_or(0, |it| it.working_set());
+        let working_set =
+            |held: &Allocation| held.usage.as_ref().map_or(0, |meter| meter.working_set());
         let sizes = self.siblings(demand).map(|(held, _)| working_set(held));
         let typical = typical_bytes(spec, ctx);
         // The runs of the class predict the next task better than one large input does.

@@ -23,7 +23,9 @@ fn running<'a>(
 
 #[allow(clippy::cast_precision_loss)]
 fn mean(values: impl Iterator<Item = f64>) -> Option<f64> {
-    let (sum, count) = values.fold((0.0, 0_usize), |(sum, count), it| (sum + it, count + 1));
+    let (sum, count) = values.fold((0.0, 0_usize), |(sum, count), value| {
+        (sum + value, count + 1)
+    });
     (count > 0).then(|| sum / count as f64)
 }
 
@@ -33,7 +35,7 @@ fn seconds_per_task(job: &Job, meters: &Meters, ctx: &Ctx<'_>) -> Option<f64> {
     let succeeded = job
         .tasks
         .iter()
-        .filter(|it| it.state == TaskState::Succeeded);
+        .filter(|task| task.state == TaskState::Succeeded);
     let running = || running(job, meters, ctx.now);
     let typical = mean(succeeded.filter_map(|task| Some(task.ran?.as_secs_f64())))
         .or_else(|| mean(running().filter_map(|(age, left)| Some(age + left?))))

@@ -127,9 +127,6 @@ impl Runner {
         self.by_number.insert(number, key);
         self.running += 1;
         let weight = Weight::new(&launch.isolation, group.is_some(), now);
-        if weight.is_relevant {
-            self.schedule_weighing(now);
-        }
         let running = Running {
             number,
             pid: child.pid,
@@ -154,6 +151,7 @@ impl Runner {
             context: child.context,
         };
         self.tasks.insert(key, Entry::Running(Box::new(running)));
+        self.weigh_started(now, weight);
     }
 
     /// The numeric mark of a task's processes.

@@ -23,10 +23,12 @@ const WEIGH_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Weight {
     /// The weight and the limits of a task that has no group yet.
     pending: Option<TaskLimits>,
+    /// The weight in millicores, if it is lowered for the sake of a service.
+    lowered: Option<u32>,
     is_best_effort: bool,
     started: Instant,
     /// Whether the other tasks need their weights while this one runs.
-    pub(super) is_relevant: bool,
+    is_relevant: bool,
 }
 
 impl Weight {
@@ -37,6 +39,7 @@ impl Weight {
             pending: request
                 .filter(|_| !has_group)
                 .map(|millis| TaskLimits::new(millis, None, None)),
+            lowered: request.filter(|_| isolation.yields),
             is_best_effort: isolation.is_best_effort,
             started,
             is_relevant: request.is_some_and(|millis| has_group || millis != DEFAULT_CPU),
@@ -52,13 +55,14 @@ impl Runner {
             Some(Entry::Running(running)) => running,
             Some(Entry::Ended(_)) | None => return,
         };
+        running.weight.lowered = limits.yields.then_some(limits.cpu_request);
         let Some(group) = &mut running.group else {
             running.weight.pending = Some(limits);
             running.weight.is_relevant = true;
             return self.schedule_weighing(now);
         };
         let limiter = self.limiters.get(&running.weight.is_best_effort);
-        if limiter.is_some_and(|it| it.throttle(group, limits.throttle)) {
+        if limiter.is_some_and(|limiter| limiter.throttle(group, limits.throttle)) {
             let moves = [(running.mark, group.cgroup_files())];
             self.janitor.move_to_groups(moves.into());
         }
@@ -70,15 +74,49 @@ impl Runner {
         }
     }
 
-    pub(super) fn schedule_weighing(&mut self, now: Instant) {
+    /// Takes note of a task that has started.
+    pub(super) fn weigh_started(&mut self, now: Instant, weight: Weight) {
+        if weight.is_relevant {
+            self.schedule_weighing(now);
+        }
+        if self.do_parents_yield != weight.lowered.is_some() {
+            self.weigh_parents();
+        }
+    }
+
+    fn schedule_weighing(&mut self, now: Instant) {
         if !std::mem::replace(&mut self.is_weighing, true) {
             self.timers.add(now, WEIGH_INTERVAL, Timer::Weigh);
+        }
+    }
+
+    /// Lowers the weight of all processes together while each of them yields. The service is then a container, whose
+    /// control group competes with their parent and not with their own groups.
+    fn weigh_parents(&mut self) {
+        let running = self.tasks.values().filter_map(|entry| match entry {
+            Entry::Running(running) => Some(running.weight),
+            _ => None,
+        });
+        let weights = running.filter(|weight| !weight.is_best_effort);
+        let total = weights.map(|weight| weight.lowered);
+        let total = total
+            .reduce(|sum, next| Some(sum?.saturating_add(next?)))
+            .flatten();
+        let did_yield = std::mem::replace(&mut self.do_parents_yield, total.is_some());
+        // systemd resets its scope at a reload, so an unchanged weight is written again.
+        if let Some(limiter) = self
+            .limiters
+            .get(&false)
+            .filter(|_| did_yield || total.is_some())
+        {
+            limiter.weigh_parents(total, &self.tag);
         }
     }
 
     /// Creates the groups of the tasks that are old enough, and lets the janitor move their processes.
     pub(super) fn weigh(&mut self, now: Instant) {
         self.is_weighing = false;
+        self.weigh_parents();
         let (mut due, mut is_needed) = (Vec::new(), false);
         for (key, entry) in &self.tasks {
             if let Entry::Running(running) = entry {

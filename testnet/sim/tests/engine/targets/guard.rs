@@ -84,6 +84,18 @@ fn a_service_takes_cpu_from_a_batch_queue_that_loses_no_work() {
 }
 
 #[test]
+fn a_batch_task_yields_to_a_busy_service_from_its_start() {
+    let (mut world, node) = machine(true);
+    serve(&mut world, node, one_replica(), 1.0);
+    run_at(&mut world, 5.0, MINUTE);
+    let spec = queue(&mut world, "queue", compute(5.0), 1);
+    world.submit(node, spec).unwrap();
+    let first = |world: &World| world.load("queue").sizes.first().map(|(task, ..)| *task);
+    assert!(world.run_until(MINUTE, |world| first(world).is_some()));
+    assert!(world.yields(first(&world).unwrap()));
+}
+
+#[test]
 fn idle_reservations_are_used_within_seconds() {
     for (has_guard, priority, expected) in [
         (false, Priority::Batch, 0),
