@@ -153,6 +153,18 @@ fn a_freeze_continues_while_the_service_works_off_its_queue() {
     assert_eq!(host.blamed(), [WRITER]);
 }
 
+/// The culprit starves the other neighbours too, so they look new when it is frozen.
+#[test]
+fn a_class_that_resumes_during_a_freeze_does_not_spoil_the_proof() {
+    let mut host = Host::new(1, |[_, compiler]| (0.6 * activity(compiler).floor(), 0.0));
+    host.has_writer = false;
+    host.run(3);
+    assert_eq!(host.step_of(COMPILER), Some(Step::Frozen));
+    host.has_writer = true;
+    host.run(11);
+    assert_eq!((host.blamed(), host.freezes()), (vec![COMPILER], 1));
+}
+
 #[test]
 fn a_newcomer_is_suspected_before_a_writer_that_did_no_harm() {
     let mut host = Host::new(1, |_| (0.0, 1.0));

@@ -129,8 +129,8 @@ pub(super) struct Watch {
     trial: Option<Trial>,
     /// The periods for which the service may still show the effects of the last freeze and its end.
     after_freeze: u32,
-    /// The classes that were active when the last freeze began.
-    active_at_freeze: Vec<ClassId>,
+    /// The classes that were active early enough in the last freeze for their effect to show in it.
+    active_at_freeze: SortedSet<ClassId>,
     probes: Probes,
     /// The classes that a probe on this host has proved noisy.
     proved: SortedSet<ClassId>,
@@ -322,8 +322,8 @@ impl Watch {
         if period.requests == 0.0 || period.late > 0.0 || self.is_probing() {
             return;
         }
-        for neighbour in neighbours.iter().filter(|neighbour| neighbour.is_active()) {
-            let periods = self.tolerated.entry(neighbour.class).or_default();
+        for class in active_classes(neighbours) {
+            let periods = self.tolerated.entry(class).or_default();
             *periods = periods.saturating_add(1);
         }
     }
@@ -378,8 +378,7 @@ impl Watch {
             }
             return None;
         };
-        let active = neighbours.iter().filter(|neighbour| neighbour.is_active());
-        self.active_at_freeze = active.map(|neighbour| neighbour.class).collect();
+        self.active_at_freeze = active_classes(neighbours).collect();
         self.begin_trial(kind, suspects.clone(), symptoms);
         Some(suspects)
     }
@@ -406,8 +405,13 @@ impl Watch {
         if trial.age > lag {
             trial.after = trial.after + symptoms;
         }
+        if trial.kind != TrialKind::Thaw && trial.age <= lag {
+            // The suspects may have starved other classes too, which resume now.
+            self.active_at_freeze.extend(active_classes(neighbours));
+        }
         let has_begun = |neighbour: &Neighbour| {
-            let was_active = self.active_at_freeze.contains(&neighbour.class);
+            let was_active = self.active_at_freeze.contains(&neighbour.class)
+                || self.tolerated.get(&neighbour.class) >= Some(&HARMLESS_PERIODS);
             neighbour.is_active() && !was_active && !trial.suspects.contains(&neighbour.class)
         };
         if trial.kind == TrialKind::Thaw && neighbours.iter().any(has_begun) {
@@ -558,6 +562,11 @@ impl Watch {
             None => drop(self.held.remove(&class)),
         }
     }
+}
+
+fn active_classes(neighbours: &[Neighbour]) -> impl Iterator<Item = ClassId> {
+    let active = neighbours.iter().filter(|neighbour| neighbour.is_active());
+    active.map(|neighbour| neighbour.class)
 }
 
 fn is_busy(neighbour: &Neighbour) -> bool {
