@@ -5,6 +5,7 @@
 
 mod blame;
 mod clients;
+mod cpu_group;
 mod live;
 mod simulated;
 

@@ -8,6 +8,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::clients::{Client, SERVERS, Server};
+use super::cpu_group::CpuGroup;
 use super::live::request_cost;
 use super::{BenchError, Bound, STARLING, Table, Unit, mean};
 use crate::bench::real::lab::{Lab, Setup, merged, on, pause};
@@ -20,19 +21,12 @@ const LOAD: f64 = 0.25;
 /// The seconds for which the innocent neighbours run alone, and the most for which the noisy one runs.
 const CALM: u64 = 12;
 const NOISY: u64 = 60;
-const CULPRITS: [Culprit; 2] = [
-    // With the weight of a batch task, the compressors would not slow the database. They therefore leave their group.
-    Culprit {
-        resource: "cpu",
-        script: "cd /sys/fs/cgroup; [ -e cgroup.procs ] || cd cpu; echo $$ >cgroup.procs; \
-            for i in 1 2 3 4 5 6 7 8; do xz -1 </dev/urandom >/dev/null & done; wait",
-    },
-    Culprit {
-        resource: "disk",
-        script: "trap 'rm -f big.*' TERM; for i in 1 2 3 4; do while :; do \
-            dd if=/dev/zero of=big.$i bs=64M count=8 oflag=direct 2>/dev/null; done & done; wait",
-    },
-];
+const COMPRESSORS: &str = "for i in 1 2 3 4; do xz -1 </dev/urandom >/dev/null & done; wait";
+/// With the weight of a batch task, the compressors would not slow the database. They join a group with this multiple
+/// of its weight.
+const COMPRESSORS_WEIGHT: u32 = 6;
+const WRITERS: &str = "trap 'rm -f big.*' TERM; for i in 1 2 3 4; do while :; do \
+    dd if=/dev/zero of=big.$i bs=64M count=8 oflag=direct 2>/dev/null; done & done; wait";
 /// Neighbours that are idle, or compute or write a little.
 const INNOCENT: [&str; 4] = [
     "exec sleep infinity",
@@ -44,7 +38,7 @@ const INNOCENT: [&str; 4] = [
 /// A program that takes a resource from the database.
 struct Culprit {
     resource: &'static str,
-    script: &'static str,
+    script: String,
 }
 
 /// The result of one trial.
@@ -72,7 +66,7 @@ async fn trial(
     }
     pause(CALM).await;
     let keys = merged(on(SERVERS), &json!({ "grace": "1s" }));
-    jobs.push(lab.submit(&name, culprit.script, &keys).await?);
+    jobs.push(lab.submit(&name, &culprit.script, &keys).await?);
     let mut verdict = Verdict {
         named_after: None,
         innocent: 0,
@@ -93,10 +87,10 @@ async fn trial(
     Ok(verdict)
 }
 
-async fn measure(lab: &Lab, is_verbose: bool) -> Result<Table, BenchError> {
+async fn measure(lab: &Lab, culprits: &[Culprit], is_verbose: bool) -> Result<Table, BenchError> {
     let db = Server::Postgres.start(lab, TARGET).await?;
     let rate = LOAD / request_cost(&db).await?;
-    let seconds = 2 * (CALM + NOISY) * u64::from(TRIALS) * CULPRITS.len() as u64;
+    let seconds = 2 * (CALM + NOISY) * u64::from(TRIALS) * culprits.len() as u64;
     let load = Arc::clone(&db).send(Instant::now(), vec![rate; seconds as usize], 1);
     let trials = async {
         let mut table = Table::new(&[
@@ -104,7 +98,7 @@ async fn measure(lab: &Lab, is_verbose: bool) -> Result<Table, BenchError> {
             ("innocent named, of 40", Unit::Count),
             ("mean time to name", Unit::Seconds),
         ]);
-        for culprit in &CULPRITS {
+        for culprit in culprits {
             let (mut times, mut innocent) = (Vec::new(), 0);
             for number in 0..TRIALS {
                 let verdict = trial(lab, &db, culprit, number).await?;
@@ -133,8 +127,19 @@ pub(super) async fn run(exe: &Path, is_verbose: bool) -> Result<Table, BenchErro
         has_guard: true,
         programs: PROGRAMS,
     };
+    let group = CpuGroup::heavy(COMPRESSORS_WEIGHT)?;
+    let culprits = [
+        Culprit {
+            resource: "cpu",
+            script: group.around(COMPRESSORS),
+        },
+        Culprit {
+            resource: "disk",
+            script: WRITERS.to_owned(),
+        },
+    ];
     let lab = Lab::start(exe, setup, 1).await?;
-    let table = Box::pin(measure(&lab, is_verbose)).await;
+    let table = Box::pin(measure(&lab, &culprits, is_verbose)).await;
     lab.stop().await;
     table
 }

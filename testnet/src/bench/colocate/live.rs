@@ -1,7 +1,7 @@
 //! The experiment on real daemons. One core runs the clients and their proxies, and the other the servers and the queues.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
 use super::clients::{Client, SERVERS, Server};
+use super::cpu_group::CpuGroup;
 use super::{BenchError, PEAK, PERIOD, Period, Policy, Run, STEP_PERIODS, schedule, share};
 use crate::bench::real::lab::{Lab, Setup, merged, on};
 
@@ -106,41 +107,6 @@ async fn correct_costs(clients: &mut [(Arc<Client>, f64)]) -> Result<(), BenchEr
     Ok(())
 }
 
-/// The control group in which a rival confines all batch tasks. They yield to every other program.
-struct Confinement(PathBuf);
-
-impl Confinement {
-    fn new() -> Result<Self, BenchError> {
-        let v1 = Path::new("/sys/fs/cgroup/cpu");
-        let root = if v1.exists() {
-            v1
-        } else {
-            Path::new("/sys/fs/cgroup")
-        };
-        let group = Self(root.join(format!("starling-bench-{}", std::process::id())));
-        fs::create_dir(&group.0)
-            .and_then(|()| fs::write(group.0.join("cpu.idle"), "1"))
-            .map_err(BenchError::io("cannot create a control group"))?;
-        Ok(group)
-    }
-
-    fn allow(&self, cores: f64) -> Result<(), BenchError> {
-        let mut files = ["cpu.cfs_quota_us", "cpu.max"]
-            .map(|name| self.0.join(name))
-            .into_iter();
-        let file = files.find(|file| file.exists()).unwrap_or_default();
-        // Both versions have a period of 100 ms.
-        fs::write(file, format!("{:.0}", 1e5 * cores))
-            .map_err(BenchError::io("cannot limit a control group"))
-    }
-}
-
-impl Drop for Confinement {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir(&self.0);
-    }
-}
-
 /// The CPU seconds of one item of each queue.
 async fn item_costs(lab: &Lab) -> Result<Vec<f64>, BenchError> {
     let function = |at| {
@@ -171,9 +137,8 @@ async fn item_costs(lab: &Lab) -> Result<Vec<f64>, BenchError> {
 async fn start_queues(
     lab: &Lab,
     costs: Vec<f64>,
-    group: Option<&Confinement>,
+    group: Option<&CpuGroup>,
 ) -> Result<Vec<(String, f64)>, BenchError> {
-    let join = group.map(|group| format!("echo $$ >{}/cgroup.procs; ", group.0.display()));
     let mut queues = Vec::new();
     for ((name, item), cost) in QUEUES.into_iter().zip(costs) {
         let mut keys = merged(on(SERVERS), &json!({ "count": QUEUE_LENGTH }));
@@ -184,7 +149,7 @@ async fn start_queues(
                 &json!({ "priority": "best-effort", "request": { "cpu": 0.001 }, "max_parallel": 3 }),
             );
         }
-        let script = join.clone().unwrap_or_default() + item;
+        let script = group.map_or_else(|| item.to_owned(), |group| group.around(item));
         queues.push((lab.submit(name, &script, &keys).await?, cost));
     }
     Ok(queues)
@@ -213,7 +178,7 @@ fn absorbed(seconds: &[Vec<f64>]) -> f64 {
 async fn measure(
     lab: &Lab,
     policy: Policy,
-    group: Option<&Confinement>,
+    group: Option<&CpuGroup>,
     seed: u64,
     is_verbose: bool,
 ) -> Result<Run, BenchError> {
@@ -283,9 +248,10 @@ pub(super) async fn run(
     seed: u64,
     is_verbose: bool,
 ) -> Result<Run, BenchError> {
+    // A rival confines all batch tasks in one group.
     let group = policy
         .allowance(0.0)
-        .map(|_| Confinement::new())
+        .map(|_| CpuGroup::idle())
         .transpose()?;
     let setup = Setup {
         learns: true,
