@@ -108,7 +108,7 @@ async fn measure(lab: &Lab, culprits: &[Culprit], is_verbose: bool) -> Result<Ta
                 times.extend(verdict.named_after.map(|seconds| seconds as f64));
                 innocent += verdict.innocent;
             }
-            let values = [times.len() as f64, innocent as f64, mean(times.into_iter())];
+            let values = [times.len() as f64, innocent as f64, mean(times)];
             table.add(culprit.resource, STARLING, &values);
             table.aim(&[culprit.resource], 0, Bound::AtLeast(9.0));
             table.aim(&[culprit.resource], 1, Bound::AtMost(1.0));
