@@ -26,6 +26,8 @@ use watch::Watch;
 /// A class that uses fewer cores and fewer disk bytes per second than these is never a suspect.
 const ACTIVE_CORES: f64 = 0.05;
 const ACTIVE_DISK: f64 = 256e3;
+/// The bytes per second from which a class can saturate a slow disk.
+const HEAVY_DISK: f64 = 2e6;
 /// The cores that a class is assumed to use if its tasks end before they are measured.
 const SHORT_TASK_CORES: f64 = 1.0;
 /// The part of a class's activity that is remembered for the next period. A writer may wait for seconds between bursts.
@@ -60,6 +62,10 @@ pub struct Neighbour {
 impl Neighbour {
     fn uses_disks(&self) -> bool {
         self.disk >= ACTIVE_DISK
+    }
+
+    fn is_heavy_writer(&self) -> bool {
+        self.disk >= HEAVY_DISK
     }
 
     fn assumed_cores(&self) -> f64 {
@@ -114,8 +120,9 @@ impl Guard {
         neighbours: &[Neighbour],
     ) -> Vec<(Service, Action)> {
         self.remember(neighbours);
-        self.watches
-            .retain(|class, _| services.iter().any(|service| service.class == *class));
+        self.watches.retain(|class, watch| {
+            services.iter().any(|service| service.class == *class) || watch.rest(neighbours)
+        });
         let mut actions = Vec::new();
         for service in services {
             let lower = self.neighbours.values().filter(|neighbour| {

@@ -9,8 +9,6 @@ use crate::classes::ClassId;
 const MAX_SINGLES: usize = 4;
 /// A class whose use is below this part of another's is not frozen early together with that.
 const COMPARABLE: f64 = 1.0 / 3.0;
-/// The bytes per second from which a class can saturate a slow disk.
-const HEAVY_DISK: f64 = 2e6;
 /// Maximum number of suspects about which evidence is kept.
 const MAX_EVIDENCE: usize = 32;
 /// A relapse is proof if chance would have to exceed this many standard deviations.
@@ -70,7 +68,7 @@ impl Probes {
     ///
     /// Several classes may each suffice to slow the service, so groups follow the single classes. For a service that
     /// waits for a CPU that is the rule, so the classes that compute most come early. They still follow the largest
-    /// writer: the processes of a database also wait for each other when a slow disk releases them all at once.
+    /// writers: the processes of a database also wait for each other when a slow disk releases them all at once.
     pub(super) fn next(
         &mut self,
         neighbours: &[Neighbour],
@@ -86,12 +84,10 @@ impl Probes {
         if !active.iter().all(|neighbour| is_harmless(neighbour.class)) {
             likely.retain(|neighbour| !is_harmless(neighbour.class));
         }
-        let writer = classes(
-            most_active(&likely, |neighbour| neighbour.disk)
-                .filter(|neighbour| neighbour.disk >= HEAVY_DISK),
-        );
-        let writer = (writer.len() == 1).then_some(writer);
-        let computing = is_stalled.then(|| classes(most_active(&likely, Neighbour::assumed_cores)));
+        let (heavy, others): (Vec<_>, Vec<_>) =
+            likely.into_iter().partition(Neighbour::is_heavy_writer);
+        let heaviest = classes(most_active(&heavy, |neighbour| neighbour.disk));
+        let computing = is_stalled.then(|| classes(most_active(&others, Neighbour::assumed_cores)));
         let writers = classes(active.iter().filter(|neighbour| neighbour.uses_disks()));
         let all = classes(&active);
         active.order_by(|a, b| {
@@ -100,11 +96,17 @@ impl Probes {
         });
         let singles = active.iter().take(MAX_SINGLES);
         let singles = singles.map(|neighbour| vec![neighbour.class]);
-        let first = writer.into_iter().chain(computing);
+        let first = [heaviest].into_iter().chain(computing);
         let mut order = first.chain(singles).chain([writers, all]);
         let next = order.find(|group| !group.is_empty() && !self.tried.contains(group));
         // Each change in the set of active classes would otherwise be a new group.
         next.filter(|group| group.len() == 1 || self.tried.len() < 2 * MAX_SINGLES)
+    }
+
+    /// The largest of these writers, unless they have been frozen in this round.
+    pub(super) fn next_writers(&self, writers: &[Neighbour]) -> Option<Suspects> {
+        let heaviest = classes(most_active(writers, |neighbour| neighbour.disk));
+        (!heaviest.is_empty() && !self.tried.contains(&heaviest)).then_some(heaviest)
     }
 
     /// Forgets the freezes that did not help, because they may have been too short.

@@ -16,6 +16,8 @@ struct Host {
     cores: f64,
     has_writer: bool,
     has_compiler: bool,
+    /// The bytes per second that the compiler writes.
+    compiler_disk: f64,
     /// The share of late requests and the wait for a CPU, given the restraints of the writer and the compiler.
     truth: fn([Option<Restraint>; 2]) -> (f64, f64),
     /// The symptoms that the proxies have yet to report.
@@ -42,6 +44,7 @@ impl Host {
             cores: 0.2,
             has_writer: true,
             has_compiler: true,
+            compiler_disk: 1e6,
             truth,
             unreported: Symptoms::default(),
             actions: Vec::new(),
@@ -87,7 +90,8 @@ impl Host {
             };
             let neighbours = [
                 self.has_writer.then(|| neighbour(WRITER, 0.04, 80e6)),
-                self.has_compiler.then(|| neighbour(COMPILER, 1.0, 1e6)),
+                self.has_compiler
+                    .then(|| neighbour(COMPILER, 1.0, self.compiler_disk)),
                 Some(neighbour(SLEEPER, 0.0, 0.0)),
             ];
             let neighbours: Vec<Neighbour> = neighbours.into_iter().flatten().collect();
@@ -237,7 +241,7 @@ fn two_classes_that_each_suffice_are_limited_together_and_neither_is_blamed() {
         let most = restraints.map(activity).into_iter().fold(0.0, f64::max);
         (if most > 0.25 { 0.6 } else { 0.0 }, 0.0)
     });
-    host.run(25);
+    host.run(29);
     let steps = [WRITER, COMPILER, SLEEPER].map(|class| host.step_of(class));
     let expected = [Step::DiskLimit, Step::DiskLimit, Step::Weight].map(Some);
     assert_eq!((steps, host.blamed()), (expected, vec![]));
@@ -279,6 +283,78 @@ fn limits_pause_while_the_load_is_low_and_return_without_a_probe() {
         (host.step_of(WRITER), host.freezes()),
         (Some(Step::DiskLimit), 1)
     );
+}
+
+/// A host on which the writer has just been proved noisy and limited.
+fn host_with_a_limited_writer() -> Host {
+    let mut host = Host::new(1, |[writer, _]| (0.6 * activity(writer).floor(), 0.0));
+    host.has_compiler = false;
+    host.run(14);
+    assert_eq!(host.step_of(WRITER), Some(Step::DiskLimit));
+    host
+}
+
+#[test]
+fn a_new_writer_is_probed_before_an_old_one_is_limited_further() {
+    let mut host = host_with_a_limited_writer();
+    host.run(6);
+    let before = host.restraint(WRITER);
+    (host.has_compiler, host.compiler_disk) = (true, 80e6);
+    host.truth = |[_, compiler]| (0.6 * activity(compiler).floor(), 0.0);
+    host.run(14);
+    assert_eq!(host.blamed(), [WRITER, COMPILER]);
+    assert!(host.restraint(WRITER).unwrap().level <= before.unwrap().level);
+}
+
+/// The kernel keeps writing the file cache of a frozen task.
+#[test]
+fn a_writer_stays_frozen_until_its_file_cache_is_written() {
+    let mut host = Host::new(1, |_| (0.6, 0.0));
+    host.run(7);
+    assert_eq!(host.step_of(WRITER), Some(Step::Frozen));
+    host.truth = |[writer, _]| (0.6 * activity(writer).floor(), 0.0);
+    host.run(11);
+    assert_eq!(host.blamed(), [WRITER]);
+}
+
+#[test]
+fn a_proof_outlasts_an_update_of_the_service() {
+    let mut host = host_with_a_limited_writer();
+    let writer = Neighbour {
+        class: WRITER,
+        ..Neighbour::default()
+    };
+    host.guard.step(&[], &[writer]);
+    assert_eq!(host.restraint(WRITER), None);
+    host.run(4);
+    assert!(host.step_of(WRITER) > Some(Step::Weight));
+    assert_eq!(host.freezes(), 1);
+}
+
+#[test]
+fn the_work_on_a_queue_of_requests_does_not_pass_for_the_usual_load() {
+    let mut host = Host::new(1, |[writer, _]| (0.6 * activity(writer).floor(), 0.0));
+    host.cores = 0.9;
+    host.run(13);
+    host.cores = 0.2;
+    for _ in 0..7 {
+        host.run(1);
+        assert_eq!(host.step_of(WRITER), Some(Step::DiskLimit));
+    }
+}
+
+#[test]
+fn a_short_stall_takes_back_the_relaxation_of_a_proved_class() {
+    let mut host = host_with_a_limited_writer();
+    let level = |host: &Host| host.restraint(WRITER).unwrap().level;
+    let before = level(&host);
+    host.run(14);
+    assert_eq!(level(&host), before - 1);
+    host.truth = |_| (0.5, 0.0);
+    host.run(1);
+    host.truth = |_| (0.0, 0.0);
+    host.run(2);
+    assert_eq!(level(&host), before);
 }
 
 #[test]

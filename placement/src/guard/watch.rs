@@ -52,6 +52,8 @@ const HARMLESS_PERIODS: u32 = 8;
 struct Trial {
     kind: TrialKind,
     suspects: Suspects,
+    /// Whether a suspect wrote much before it was frozen.
+    has_writer: bool,
     before: Symptoms,
     /// The periods until the change shows.
     lag: u32,
@@ -61,11 +63,12 @@ struct Trial {
 }
 
 impl Trial {
-    /// Whether the requests are still late only because they queued up before the change.
+    /// Whether the requests may still be late only because they queued up before the freeze, or because the kernel is
+    /// writing the file cache of the suspects.
     fn needs_more_time(&self) -> bool {
         self.lag < LONG_LAG
             && !self.after.is_better_than(&self.before)
-            && self.after.is_catching_up(&self.before)
+            && (self.has_writer || self.after.is_catching_up(&self.before))
     }
 }
 
@@ -90,8 +93,8 @@ struct Restrained {
     relapses: u32,
     /// The periods for which it stays evicted.
     evicted_for: u32,
-    /// The cores that the service used when the limits were last tightened.
-    load: f64,
+    /// The cores that the service used once the last tightening had helped. Before that, it was blocked or catching up.
+    load: Option<f64>,
     /// The level that it had before the load fell, and gets again when the service is at risk.
     suspended: u32,
 }
@@ -136,7 +139,7 @@ pub(super) struct Watch {
     proved: SortedSet<ClassId>,
     /// The calm periods in which each present class was busy and not restrained.
     harmless: SortedMap<ClassId, u32>,
-    /// The periods in which each present class was active and no request was late.
+    /// The periods in which each present class was active without limits, and no request was late.
     tolerated: SortedMap<ClassId, u32>,
     relaxed: Option<Relaxation>,
     /// The periods until the next round of probes, and the length of that pause. New suspects need not wait for it.
@@ -175,6 +178,14 @@ impl Watch {
         }
     }
 
+    /// Ends all measures, because the service has exited. Returns whether a proof remains for its next version.
+    pub(super) fn rest(&mut self, neighbours: &[Neighbour]) -> bool {
+        let mut proved = std::mem::take(self).proved;
+        proved.retain(|class| neighbours.iter().any(|neighbour| neighbour.class == *class));
+        self.proved = proved;
+        !self.proved.is_empty()
+    }
+
     /// Evaluates one period. `neighbours` have a lower priority than the service.
     pub(super) fn step(
         &mut self,
@@ -192,15 +203,18 @@ impl Watch {
         let Some(symptoms) = self.window() else {
             return Vec::new();
         };
+        if !symptoms.is_late() {
+            self.suspend_limits(symptoms);
+        }
         if !symptoms.is_late() && !symptoms.is_stalled() {
             self.note_harmless(neighbours, period);
-            self.suspend_limits(symptoms);
             self.relax();
             return Vec::new();
         }
         self.calm = 0;
         let needs_limits = self.needs_limits(symptoms);
-        if self.undo_relaxation(needs_limits) || self.lower_weights(neighbours, symptoms) {
+        if self.undo_relaxation(symptoms, needs_limits) || self.lower_weights(neighbours, symptoms)
+        {
             return Vec::new();
         }
         if !needs_limits {
@@ -268,16 +282,17 @@ impl Watch {
         self.settling = self.lag();
     }
 
-    fn begin_trial(&mut self, kind: TrialKind, suspects: Suspects, before: Symptoms) {
+    fn begin_trial(&mut self, kind: TrialKind, suspects: Suspects, before: Symptoms) -> &mut Trial {
         self.settle();
-        self.trial = Some(Trial {
+        self.trial.insert(Trial {
             kind,
             suspects,
+            has_writer: false,
             before,
             lag: self.lag(),
             age: 0,
             after: Symptoms::default(),
-        });
+        })
     }
 
     /// Gives all neighbours the lowest weight. Returns whether that may help.
@@ -322,10 +337,19 @@ impl Watch {
         if period.requests == 0.0 || period.late > 0.0 || self.is_probing() {
             return;
         }
-        for class in active_classes(neighbours) {
+        let is_limited = |class: &ClassId| {
+            self.held
+                .get(class)
+                .is_some_and(|held| held.restraint.level > 0)
+        };
+        for class in active_classes(neighbours).filter(|class| !is_limited(class)) {
             let periods = self.tolerated.entry(class).or_default();
             *periods = periods.saturating_add(1);
         }
+    }
+
+    fn is_tolerated(&self, class: ClassId) -> bool {
+        self.tolerated.get(&class) >= Some(&HARMLESS_PERIODS)
     }
 
     fn next_suspects(&mut self, neighbours: &[Neighbour], symptoms: Symptoms) -> Option<Suspects> {
@@ -356,14 +380,25 @@ impl Watch {
         let is_tightest = |neighbour: &&Neighbour| {
             restraint(neighbour).is_some_and(|restraint| restraint.is_tightest())
         };
-        if !culprits.iter().all(is_tightest) {
-            self.limit(&culprits, LEVELS_PER_STEP, symptoms);
+        // The limited classes would otherwise pay for a writer that has arrived after them.
+        let mut free = neighbours.to_vec();
+        free.retain(|neighbour| {
+            neighbour.is_heavy_writer()
+                && !is_culprit(&neighbour)
+                && !self.is_tolerated(neighbour.class)
+        });
+        let newcomers = self.probes.next_writers(&free);
+        let newcomers = newcomers.filter(|_| may_freeze && !culprits.is_empty());
+        if newcomers.is_none() && !culprits.iter().all(is_tightest) {
+            self.limit(&culprits, LEVELS_PER_STEP);
             return None;
         }
         if !may_freeze {
             return None;
         }
-        let (kind, suspects) = if !culprits.is_empty() {
+        let (kind, suspects) = if let Some(newcomers) = newcomers {
+            (TrialKind::Probe, newcomers)
+        } else if !culprits.is_empty() {
             let classes = culprits.iter().map(|culprit| culprit.class);
             (TrialKind::Relief, classes.collect())
         } else if let Some(suspects) = self.next_suspects(neighbours, symptoms) {
@@ -379,16 +414,20 @@ impl Watch {
             return None;
         };
         self.active_at_freeze = active_classes(neighbours).collect();
-        self.begin_trial(kind, suspects.clone(), symptoms);
+        let mut frozen = neighbours
+            .iter()
+            .filter(|neighbour| suspects.contains(&neighbour.class));
+        self.begin_trial(kind, suspects.clone(), symptoms)
+            .has_writer = frozen.any(Neighbour::is_heavy_writer);
         Some(suspects)
     }
 
-    fn limit(&mut self, culprits: &[&Neighbour], levels: u32, symptoms: Symptoms) {
+    fn limit(&mut self, culprits: &[&Neighbour], levels: u32) {
         for culprit in culprits {
             let held = self.held.entry(culprit.class).or_default();
             let levels = levels.max(std::mem::take(&mut held.suspended));
             held.restraint.tighten(levels, culprit);
-            held.load = symptoms.cores();
+            held.load = None;
         }
         self.settle();
     }
@@ -411,7 +450,7 @@ impl Watch {
         }
         let has_begun = |neighbour: &Neighbour| {
             let was_active = self.active_at_freeze.contains(&neighbour.class)
-                || self.tolerated.get(&neighbour.class) >= Some(&HARMLESS_PERIODS);
+                || self.is_tolerated(neighbour.class);
             neighbour.is_active() && !was_active && !trial.suspects.contains(&neighbour.class)
         };
         if trial.kind == TrialKind::Thaw && neighbours.iter().any(has_begun) {
@@ -466,7 +505,7 @@ impl Watch {
         let culprits = neighbours
             .iter()
             .filter(|neighbour| suspects.contains(&neighbour.class));
-        self.limit(&Vec::from_iter(culprits), LEVELS_AFTER_PROOF, trial.before);
+        self.limit(&Vec::from_iter(culprits), LEVELS_AFTER_PROOF);
         self.last_pause = 0;
         let &[class] = suspects else {
             return Vec::new();
@@ -502,8 +541,12 @@ impl Watch {
     }
 
     /// Takes back the last relaxation, if it was recent. Returns whether it did.
-    fn undo_relaxation(&mut self, needs_limits: bool) -> bool {
-        let is_due = |last: &mut Relaxation| last.before.restraint.level == 0 || needs_limits;
+    fn undo_relaxation(&mut self, symptoms: Symptoms, needs_limits: bool) -> bool {
+        let is_due = |last: &mut Relaxation| {
+            // A writer that has got too much stalls the service briefly with each flush.
+            let is_relapse = symptoms.is_late() && self.proved.contains(&last.class);
+            last.before.restraint.level == 0 || needs_limits || is_relapse
+        };
         let Some(last) = self.relaxed.take_if(is_due) else {
             return false;
         };
@@ -521,7 +564,8 @@ impl Watch {
     fn suspend_limits(&mut self, symptoms: Symptoms) {
         for held in self.held.values_mut() {
             let is_limited = held.restraint.level > 0 && held.evicted_for == 0;
-            if is_limited && symptoms.cores() < held.load / LOAD_FALL {
+            let load = *held.load.get_or_insert_with(|| symptoms.cores());
+            if is_limited && symptoms.cores() < load / LOAD_FALL {
                 held.suspended = std::mem::take(&mut held.restraint.level);
                 self.relaxed = None;
             }
