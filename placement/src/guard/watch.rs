@@ -1,5 +1,7 @@
 //! The controller for one service: it tightens the restraints of the neighbours quickly, and relaxes them slowly.
 
+mod trials;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -9,6 +11,7 @@ use super::probe::{Probes, Suspects};
 use super::{Action, Disturbance, Neighbour, Restraint, Service, Symptoms};
 use crate::classes::ClassId;
 use crate::priority::Priority;
+use trials::{Trial, TrialKind};
 
 /// The periods that pass before the reports of the proxies show the effect of a change, and the same if a service or a
 /// disk must first work off its queue.
@@ -23,8 +26,6 @@ const MAX_WINDOW: usize = 10;
 const ENOUGH_REQUESTS: f64 = 20.0;
 /// A service that is only slightly late justifies limits if that shows in this many of those periods.
 const LASTING_PERIODS: f64 = 6.0;
-/// Maximum number of periods in which a relapse is awaited after a freeze.
-const RELAPSE_PERIODS: u32 = 4;
 /// The levels by which limits are tightened while a target stays at risk, and after a proof.
 const LEVELS_PER_STEP: u32 = 2;
 const LEVELS_AFTER_PROOF: u32 = 4;
@@ -38,51 +39,10 @@ const RELAXATION_PERIODS: u32 = 6;
 const LOAD_FALL: f64 = 3.0;
 /// The periods between two rounds of probes that find nothing. They grow fourfold, up to [`MAX_HOLD`].
 const FIRST_PAUSE: u32 = 10;
-/// A class is evicted when only freezing it has helped this many times in a row.
-const MAX_FREEZES: u32 = 5;
-/// The periods for which the host then refuses it.
-const EVICTION_PERIODS: u32 = 300;
 /// A class that uses fewer cores is not blamed for a service's wait for a CPU.
 const BUSY_CORES: f64 = 0.2;
 /// A class that was active for this many calm periods is suspected only after the others.
 const HARMLESS_PERIODS: u32 = 8;
-
-/// A change whose effect is being measured.
-#[derive(Clone, Debug)]
-struct Trial {
-    kind: TrialKind,
-    suspects: Suspects,
-    /// Whether a suspect wrote much before it was frozen.
-    has_writer: bool,
-    before: Symptoms,
-    /// The periods until the change shows.
-    lag: u32,
-    /// The periods since the change, and the symptoms of those after the lag.
-    age: u32,
-    after: Symptoms,
-}
-
-impl Trial {
-    /// Whether the requests may still be late only because they queued up before the freeze, or because the kernel is
-    /// writing the file cache of the suspects.
-    fn needs_more_time(&self) -> bool {
-        self.lag < LONG_LAG
-            && !self.after.is_better_than(&self.before)
-            && (self.has_writer || self.after.is_catching_up(&self.before))
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TrialKind {
-    /// The suspects have got the lowest weight.
-    Weight,
-    /// They are frozen in order to find the cause.
-    Probe,
-    /// They run without limits after a freeze.
-    Thaw,
-    /// They are frozen because their tightest limits are not enough.
-    Relief,
-}
 
 /// A restrained class.
 #[derive(Clone, Copy, Debug, Default)]
@@ -282,19 +242,6 @@ impl Watch {
         self.settling = self.lag();
     }
 
-    fn begin_trial(&mut self, kind: TrialKind, suspects: Suspects, before: Symptoms) -> &mut Trial {
-        self.settle();
-        self.trial.insert(Trial {
-            kind,
-            suspects,
-            has_writer: false,
-            before,
-            lag: self.lag(),
-            age: 0,
-            after: Symptoms::default(),
-        })
-    }
-
     /// Gives all neighbours the lowest weight. Returns whether that may help.
     fn lower_weights(&mut self, neighbours: &[Neighbour], symptoms: Symptoms) -> bool {
         let is_new = |neighbour: &&Neighbour| !self.held.contains_key(&neighbour.class);
@@ -432,114 +379,6 @@ impl Watch {
         self.settle();
     }
 
-    fn continue_trial(
-        &mut self,
-        mut trial: Trial,
-        symptoms: Symptoms,
-        neighbours: &[Neighbour],
-    ) -> Vec<Action> {
-        trial.age += 1;
-        let lag = trial.lag;
-        let is_over = trial.age == lag + TRIAL_PERIODS;
-        if trial.age > lag {
-            trial.after = trial.after + symptoms;
-        }
-        if trial.kind != TrialKind::Thaw && trial.age <= lag {
-            // The suspects may have starved other classes too, which resume now.
-            self.active_at_freeze.extend(active_classes(neighbours));
-        }
-        let has_begun = |neighbour: &Neighbour| {
-            let was_active = self.active_at_freeze.contains(&neighbour.class)
-                || self.is_tolerated(neighbour.class);
-            neighbour.is_active() && !was_active && !trial.suspects.contains(&neighbour.class)
-        };
-        if trial.kind == TrialKind::Thaw && neighbours.iter().any(has_begun) {
-            // A relapse may be the work of the other class.
-            self.probes.forget(&trial.suspects);
-            self.probes.note_in_vain(trial.suspects);
-            return Vec::new();
-        }
-        if trial.kind == TrialKind::Thaw
-            && trial.age > lag
-            && let Some(slowdown) = self.probes.note_thawed(&trial.suspects, symptoms)
-        {
-            return self.on_proof(&trial, slowdown, neighbours);
-        }
-        match trial.kind {
-            TrialKind::Thaw if trial.age == lag + RELAPSE_PERIODS => {
-                self.probes.note_in_vain(trial.suspects);
-            }
-            TrialKind::Weight if is_over => return blame_for_waits(&trial),
-            TrialKind::Probe | TrialKind::Relief if is_over && trial.needs_more_time() => {
-                return vec![self.prolong(trial)];
-            }
-            TrialKind::Probe if is_over => self.end_probe(trial),
-            TrialKind::Relief if is_over => return self.end_relief(trial),
-            _ => self.trial = Some(trial),
-        }
-        Vec::new()
-    }
-
-    /// Continues a freeze until the service has had the time to work off its queue.
-    fn prolong(&mut self, mut trial: Trial) -> Action {
-        let duration = Duration::from_secs((LONG_LAG - trial.lag).into());
-        let freeze = Action::Freeze(trial.suspects.clone(), duration);
-        trial.lag = LONG_LAG;
-        trial.after = Symptoms::default();
-        self.trial = Some(trial);
-        freeze
-    }
-
-    fn end_probe(&mut self, trial: Trial) {
-        self.probes.note_frozen(&trial.suspects, trial.after);
-        if trial.after.is_better_than(&trial.before) {
-            self.begin_trial(TrialKind::Thaw, trial.suspects, trial.before);
-        } else {
-            self.probes.note_in_vain(trial.suspects);
-        }
-    }
-
-    /// Limits the suspects. Only a single class is blamed, because a group may include innocent ones.
-    fn on_proof(&mut self, trial: &Trial, slowdown: f64, neighbours: &[Neighbour]) -> Vec<Action> {
-        let suspects = &trial.suspects[..];
-        let culprits = neighbours
-            .iter()
-            .filter(|neighbour| suspects.contains(&neighbour.class));
-        self.limit(&Vec::from_iter(culprits), LEVELS_AFTER_PROOF);
-        self.last_pause = 0;
-        let &[class] = suspects else {
-            return Vec::new();
-        };
-        self.proved.retain(|class| self.held.contains_key(class));
-        self.proved.insert(class);
-        vec![Action::Blame(class, slowdown)]
-    }
-
-    /// Releases the suspects if even a freeze has not helped, and evicts them if nothing else does.
-    fn end_relief(&mut self, trial: Trial) -> Vec<Action> {
-        let has_helped = trial.after.is_better_than(&trial.before);
-        self.freezes = if has_helped { self.freezes + 1 } else { 0 };
-        let evicts = self.freezes >= MAX_FREEZES;
-        for class in &trial.suspects {
-            let held = self.held.entry(*class).or_default();
-            if !has_helped {
-                *held = Restrained::default();
-                self.proved.remove(class);
-            } else if evicts {
-                held.evicted_for = EVICTION_PERIODS;
-            }
-        }
-        if !has_helped {
-            // The service may have had a burst of its own meanwhile. If so, it is much worse without the limits.
-            self.probes.note_frozen(&trial.suspects, trial.after);
-            self.begin_trial(TrialKind::Thaw, trial.suspects, trial.before);
-            return Vec::new();
-        }
-        self.settle();
-        let evicted = trial.suspects.into_iter().filter(|_| evicts);
-        evicted.map(Action::Evict).collect()
-    }
-
     /// Takes back the last relaxation, if it was recent. Returns whether it did.
     fn undo_relaxation(&mut self, symptoms: Symptoms, needs_limits: bool) -> bool {
         let is_due = |last: &mut Relaxation| {
@@ -615,15 +454,4 @@ fn active_classes(neighbours: &[Neighbour]) -> impl Iterator<Item = ClassId> {
 
 fn is_busy(neighbour: &Neighbour) -> bool {
     neighbour.cores >= Some(BUSY_CORES)
-}
-
-/// Blames the busy classes if their lower weight has halved the service's wait for a CPU.
-fn blame_for_waits(trial: &Trial) -> Vec<Action> {
-    let (before, after) = (trial.before.wait_share(), trial.after.wait_share());
-    let has_helped = trial.after.has_work() && after <= before / 2.0;
-    let blamed = trial.suspects.iter().filter(|_| has_helped);
-    let slowdown = (1.0 + before) / (1.0 + after);
-    blamed
-        .map(|class| Action::Blame(*class, slowdown))
-        .collect()
 }
