@@ -69,7 +69,7 @@ impl Restrained {
     }
 }
 
-/// The last relaxation, which is taken back if the service relapses soon.
+/// The last relaxation, which is undone if the service relapses soon.
 #[derive(Clone, Copy, Debug)]
 struct Relaxation {
     class: ClassId,
