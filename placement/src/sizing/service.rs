@@ -471,11 +471,12 @@ impl ServiceController {
             });
             return;
         }
-        // A larger margin does not cure a shortage, and hardly a jump in the load. For idle tasks the question is settled
-        // sooner.
+        // A larger margin cures neither a shortage nor a neighbour's disk traffic, and hardly a jump in the load. For idle
+        // tasks the question is settled sooner.
         let steps = match (is_repeated, is_busy) {
             _ if is_ample => 0.0,
             (true, true) if window.is_short => 0.0,
+            (_, false) if window.is_disturbed => 0.0,
             _ if window.is_overloaded || was_overloaded => 0.2,
             (true, false) => 2.0,
             _ => 1.0,

@@ -63,6 +63,19 @@ fn a_jump_in_the_load_hardly_raises_the_margin() {
 }
 
 #[test]
+fn misses_beside_a_noisy_neighbour_do_not_raise_the_margin_of_idle_tasks() {
+    let mut controller = steady();
+    let before = controller.tuning().margin;
+    let mut stalled = period(20.0, 20.0, 10.0);
+    stalled[0].1.disturbance = Disturbance::Proved;
+    for _ in 0..60 {
+        controller.step(&stalled);
+    }
+    assert_eq!(controller.missed_for(), Some(120.0));
+    assert!(controller.tuning().margin <= before);
+}
+
+#[test]
 fn slow_requests_of_busy_tasks_raise_the_margin_before_a_window_is_missed() {
     let margins = [0.0, 2.0].map(|slow| {
         let mut controller = steady();
