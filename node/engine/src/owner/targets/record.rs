@@ -55,9 +55,10 @@ impl Record {
         }
     }
 
-    /// Whether the target was missed in each of the last two measured minutes.
+    /// Whether the target was missed in two of the last three measured minutes.
     pub(super) fn keeps_missing(&self) -> bool {
-        self.minutes.iter().rev().take(2).eq(&[false, false])
+        let last = self.minutes.iter().rev().take(3);
+        last.filter(|is_met| !**is_met).count() >= 2
     }
 
     pub(super) const fn state(&self) -> (TargetState, Option<Shortfall>) {

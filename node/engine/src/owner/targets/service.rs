@@ -40,6 +40,8 @@ pub(super) struct Scaler {
     /// Since when hosts have refused growth, and since when no task has been measured.
     refused_since: Option<Time>,
     silent_since: Option<Time>,
+    /// When the target was last missed.
+    missed_at: Time,
     next_move: Time,
     moves: u32,
     next_replication: Time,
@@ -86,6 +88,7 @@ impl Scaler {
             settled: None,
             refused_since: None,
             silent_since: None,
+            missed_at: now,
             next_move: now + MINUTE,
             moves: 0,
             next_replication: now,
@@ -290,12 +293,21 @@ impl Supervision {
     pub(super) fn conclude(
         &mut self,
         id: JobId,
-        (scaler, serves): (Scaler, bool),
+        (mut scaler, serves): (Scaler, bool),
         obstacle: Option<Shortfall>,
         ctx: &mut Ctx<'_>,
     ) {
         let goal = scaler.controller.goal();
+        if scaler.controller.missed_for() > Some(0.0) {
+            scaler.missed_at = ctx.now;
+        }
         let state = match (scaler.state(obstacle, ctx.now), self.record.state()) {
+            // A service that stalls every half minute has good windows between the stalls.
+            ((TargetState::Met, _), before @ (TargetState::NotMet, Some(Shortfall::Slow)))
+                if ctx.now < scaler.missed_at + MINUTE =>
+            {
+                before
+            }
             // A reason stands until the target is met, also while the capacity is adjusted.
             ((TargetState::Adjusting, _), before @ (TargetState::NotMet, _))
                 if scaler.controller.missed_for() > Some(MINUTE.as_secs_f64()) =>
