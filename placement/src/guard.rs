@@ -5,11 +5,13 @@
 //! neighbours, which costs them no idle CPU. It limits only a class that has been shown to slow the service: the service
 //! recovered while the class was frozen, and relapsed afterwards.
 
+mod balance;
 mod probe;
 mod restraint;
 mod symptoms;
 #[cfg(test)]
 mod tests;
+mod tolerance;
 mod watch;
 
 use std::time::Duration;
@@ -19,7 +21,8 @@ use starling_sorted::SortedMap;
 
 use crate::classes::ClassId;
 use crate::priority::Priority;
-pub use restraint::{Restraint, Step, batch_weight};
+pub use balance::{Side, process_weight};
+pub use restraint::{Restraint, Risk, Step, batch_weight};
 pub use symptoms::{LATE, Symptoms};
 use watch::Watch;
 

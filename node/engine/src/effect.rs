@@ -133,6 +133,9 @@ pub enum Effect {
     Left,
     /// Change the size of a running task.
     Resize(crate::sizing::Resize),
+    /// Set the CPU weight of all processes together in millicores, where all containers together have 1,000. `None`
+    /// restores the usual weight. A weight is repeated every second, and an executor forgets it when it reconnects.
+    WeighProcesses(Option<u32>),
     /// Freeze running tasks. They are thawed without a further effect, also if the daemon exits. Their checks wait, and
     /// a task that is stopped is thawed first.
     Freeze {

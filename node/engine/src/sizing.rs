@@ -106,8 +106,6 @@ pub struct Resize {
     /// The CPU weight in millicores. It exceeds the reservation while a task with a `p95` target is quiet. It is lower for
     /// a batch task beside a service, and 0 while the guard restrains a task.
     pub weight: u32,
-    /// Whether the weight is lowered for the sake of a service, which may be in another group of the executors.
-    pub yields: bool,
     /// The hard CPU limit in millicores. `None` is unlimited.
     pub cpu_limit: Option<u32>,
     /// The hard memory limit in bytes. `None` is unlimited. An executor ignores a limit below the task's present one.

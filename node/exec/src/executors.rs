@@ -231,6 +231,11 @@ impl Executors {
         }
     }
 
+    /// Sets the CPU weight of all processes together, in millicores. `None` restores the usual one. Never blocks.
+    pub fn weigh_processes(&self, millis: Option<u32>) {
+        self.processes.weigh(millis);
+    }
+
     /// The ports that this node has chosen for a task. The port inside a process is 0.
     pub fn dynamic_ports(&self, key: (TaskId, Epoch)) -> Vec<Port> {
         self.ports.of(key)

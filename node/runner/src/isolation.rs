@@ -35,9 +35,6 @@ pub struct Isolation {
     /// The CPU request in millicores, which is the task's weight under contention. `None` sets no weight.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_request: Option<u32>,
-    /// Whether that weight is lowered for the sake of a service.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub yields: bool,
     /// Whether the task gets only CPU time that no other task uses, and is killed first when memory runs out.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_best_effort: bool,

@@ -78,9 +78,6 @@ pub struct Launch {
 pub struct TaskLimits {
     /// The CPU request in millicores, which is the task's weight under contention.
     pub cpu_request: u32,
-    /// Whether that weight is lowered for the sake of a service. A runner of an earlier version ignores it.
-    #[serde(default)]
-    pub yields: bool,
     /// Hard CPU limit in millicores. `None` means unlimited.
     pub cpu_limit: Option<u32>,
     /// Hard memory limit in bytes. `None` means unlimited. A limit below the present one is ignored.
@@ -95,7 +92,6 @@ impl TaskLimits {
     pub const fn new(cpu_request: u32, cpu_limit: Option<u32>, memory_limit: Option<u64>) -> Self {
         Self {
             cpu_request,
-            yields: false,
             cpu_limit,
             memory_limit,
             throttle: Throttle {
@@ -241,7 +237,6 @@ impl Launch {
     /// Resizes a task that has not started yet.
     pub fn resize(&mut self, limits: TaskLimits) {
         self.isolation.cpu_request = Some(limits.cpu_request);
-        self.isolation.yields = limits.yields;
         self.isolation.is_resizable |= self.machine.is_none();
         self.isolation.throttle = Some(limits.throttle).filter(|it| *it != Throttle::default());
         self.cpu_limit = limits.cpu_limit;

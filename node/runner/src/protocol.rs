@@ -45,6 +45,8 @@ pub(crate) enum Request {
     Resize(TaskId, Epoch, TaskLimits),
     /// Reply with a task's context. Sent only to a runner that has sent [`Event::HasContexts`].
     Context(TaskId, Epoch),
+    /// Set the CPU weight of all tasks together, in millicores. Sent only to a runner of the daemon's release.
+    Weigh(Option<u32>),
 }
 
 /// The runner's part of the daemon's configuration.

@@ -2,6 +2,7 @@
 
 use starling_sorted::{Order as _, SortedMap};
 
+use super::tolerance::Tolerance;
 use super::{Neighbour, Symptoms};
 use crate::classes::ClassId;
 
@@ -63,8 +64,7 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    /// The next suspects, or `None` at the end of the round. `is_harmless` holds for the classes that were active while
-    /// the service was well.
+    /// The next suspects, or `None` at the end of the round.
     ///
     /// Several classes may each suffice to slow the service, so groups follow the single classes. For a service that
     /// waits for a CPU that is the rule, so the classes that compute most come early. They still follow the largest
@@ -73,8 +73,9 @@ impl Probes {
         &mut self,
         neighbours: &[Neighbour],
         is_stalled: bool,
-        is_harmless: impl Fn(ClassId) -> bool,
+        tolerance: &Tolerance,
     ) -> Option<Suspects> {
+        let is_harmless = |class| tolerance.covers(class);
         let present = classes(neighbours);
         self.tried
             .retain(|tried| tried.iter().all(|class| present.contains(class)));
@@ -86,7 +87,6 @@ impl Probes {
         }
         let (heavy, others): (Vec<_>, Vec<_>) =
             likely.into_iter().partition(Neighbour::is_heavy_writer);
-        let heaviest = classes(most_active(&heavy, |neighbour| neighbour.disk));
         let computing = is_stalled.then(|| classes(most_active(&others, Neighbour::assumed_cores)));
         let writers = classes(active.iter().filter(|neighbour| neighbour.uses_disks()));
         let all = classes(&active);
@@ -96,7 +96,7 @@ impl Probes {
         });
         let singles = active.iter().take(MAX_SINGLES);
         let singles = singles.map(|neighbour| vec![neighbour.class]);
-        let first = [heaviest].into_iter().chain(computing);
+        let first = self.next_writers(&heavy).into_iter().chain(computing);
         let mut order = first.chain(singles).chain([writers, all]);
         let next = order.find(|group| !group.is_empty() && !self.tried.contains(group));
         // Each change in the set of active classes would otherwise be a new group.

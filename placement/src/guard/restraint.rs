@@ -35,6 +35,16 @@ pub enum Step {
     Evicted,
 }
 
+/// The latest symptom that has put a service at risk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Risk {
+    /// It waited for a CPU.
+    #[default]
+    Waits,
+    /// Too many of its requests were late.
+    LateRequests,
+}
+
 /// The restraint of one class.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Restraint {
@@ -45,6 +55,8 @@ pub struct Restraint {
     disk: f64,
     pub(super) is_frozen: bool,
     pub(super) is_evicted: bool,
+    /// The reason for the restraint.
+    pub risk: Risk,
 }
 
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // Casts from floats saturate.

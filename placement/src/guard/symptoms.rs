@@ -65,6 +65,11 @@ impl Symptoms {
         self.used / self.seconds.max(f64::EPSILON)
     }
 
+    /// The cores that the service has used or waited for.
+    pub(super) fn demand(&self) -> f64 {
+        (self.used + self.waited) / self.seconds.max(f64::EPSILON)
+    }
+
     pub(super) fn late_share(&self) -> f64 {
         self.late / self.requests.max(1.0)
     }

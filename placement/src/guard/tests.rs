@@ -144,6 +144,16 @@ fn a_writer_is_singled_out_beside_a_service_that_always_waits_for_a_cpu() {
 }
 
 #[test]
+fn a_restraint_has_the_latest_symptom_as_its_reason() {
+    let mut host = Host::new(1, |_| (0.2, 0.0));
+    host.run(4);
+    assert_eq!(host.restraint(SLEEPER).unwrap().risk, Risk::LateRequests);
+    host.truth = |_| (0.0, 1.0);
+    host.run(20);
+    assert_eq!(host.restraint(SLEEPER).unwrap().risk, Risk::Waits);
+}
+
+#[test]
 fn a_freeze_continues_while_the_service_works_off_its_queue() {
     let mut host = Host::new(1, |_| (1.0, 0.0));
     host.run(3);

@@ -8,7 +8,8 @@ use std::time::Duration;
 use starling_sorted::{SortedMap, SortedSet};
 
 use super::probe::{Probes, Suspects};
-use super::{Action, Disturbance, Neighbour, Restraint, Service, Symptoms};
+use super::tolerance::Tolerance;
+use super::{Action, Disturbance, Neighbour, Restraint, Risk, Service, Symptoms};
 use crate::classes::ClassId;
 use crate::priority::Priority;
 use trials::{Trial, TrialKind};
@@ -41,8 +42,6 @@ const LOAD_FALL: f64 = 3.0;
 const FIRST_PAUSE: u32 = 10;
 /// A class that uses fewer cores is not blamed for a service's wait for a CPU.
 const BUSY_CORES: f64 = 0.2;
-/// A class that was active for this many calm periods is suspected only after the others.
-const HARMLESS_PERIODS: u32 = 8;
 
 /// A restrained class.
 #[derive(Clone, Copy, Debug, Default)]
@@ -82,6 +81,7 @@ struct Relaxation {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watch {
     priority: Priority,
+    risk: Risk,
     /// The periods since the last change took effect, newest first.
     recent: VecDeque<Symptoms>,
     /// Whether short freezes have shown nothing, so that changes get more time.
@@ -97,10 +97,10 @@ pub(super) struct Watch {
     probes: Probes,
     /// The classes that a probe on this host has proved noisy.
     proved: SortedSet<ClassId>,
-    /// The calm periods in which each present class was busy and not restrained.
-    harmless: SortedMap<ClassId, u32>,
-    /// The periods in which each present class was active without limits, and no request was late.
-    tolerated: SortedMap<ClassId, u32>,
+    /// The classes that were busy with their own weight, while the service did not wait for a CPU.
+    without_waits: Tolerance,
+    /// The classes that were active without limits, while no request was late.
+    without_delays: Tolerance,
     relaxed: Option<Relaxation>,
     /// The periods until the next round of probes, and the length of that pause. New suspects need not wait for it.
     pause: u32,
@@ -115,6 +115,7 @@ impl Watch {
     pub(super) fn restraint(&self, class: ClassId, priority: Priority) -> Option<Restraint> {
         let held = self.held.get(&class).filter(|_| priority < self.priority)?;
         let mut restraint = held.restraint;
+        restraint.risk = self.risk;
         restraint.is_evicted = held.evicted_for > 0;
         restraint.is_frozen = self.trial.as_ref().is_some_and(|trial| {
             matches!(trial.kind, TrialKind::Probe | TrialKind::Relief)
@@ -156,7 +157,7 @@ impl Watch {
         self.priority = service.priority;
         let period = service.symptoms.counted();
         self.advance(period);
-        self.note_tolerated(neighbours, period);
+        self.note_delays(neighbours, period);
         if let Some(trial) = self.trial.take() {
             return self.continue_trial(trial, period, neighbours);
         }
@@ -167,11 +168,15 @@ impl Watch {
             self.suspend_limits(symptoms);
         }
         if !symptoms.is_late() && !symptoms.is_stalled() {
-            self.note_harmless(neighbours, period);
+            self.note_waits(neighbours, period);
             self.relax();
             return Vec::new();
         }
         self.calm = 0;
+        self.risk = match symptoms.is_late() {
+            true => Risk::LateRequests,
+            false => Risk::Waits,
+        };
         let needs_limits = self.needs_limits(symptoms);
         if self.undo_relaxation(symptoms, needs_limits) || self.lower_weights(neighbours, symptoms)
         {
@@ -257,52 +262,31 @@ impl Watch {
             .iter()
             .filter(|neighbour| is_busy(neighbour))
             .map(|neighbour| neighbour.class);
-        let is_harmless = |class: &ClassId| self.harmless.get(class) >= Some(&HARMLESS_PERIODS);
+        let is_harmless = |class: &ClassId| self.without_waits.covers(*class);
         let (harmless, others): (Suspects, Suspects) = busy.partition(is_harmless);
         let suspects = if others.is_empty() { harmless } else { others };
         self.begin_trial(TrialKind::Weight, suspects, symptoms);
         true
     }
 
-    fn note_harmless(&mut self, neighbours: &[Neighbour], period: Symptoms) {
-        self.harmless
-            .retain(|class, _| neighbours.iter().any(|neighbour| neighbour.class == *class));
-        if !period.has_work() || period.is_stalled() {
-            return;
-        }
-        for neighbour in neighbours.iter().filter(|neighbour| is_busy(neighbour)) {
-            if !self.held.contains_key(&neighbour.class) {
-                let periods = self.harmless.entry(neighbour.class).or_default();
-                *periods = periods.saturating_add(1);
-            }
-        }
+    fn note_waits(&mut self, neighbours: &[Neighbour], period: Symptoms) {
+        let is_well = period.has_work() && !period.is_stalled();
+        self.without_waits.note(neighbours, |neighbour| {
+            is_well && is_busy(neighbour) && !self.held.contains_key(&neighbour.class)
+        });
     }
 
-    fn note_tolerated(&mut self, neighbours: &[Neighbour], period: Symptoms) {
-        self.tolerated
-            .retain(|class, _| neighbours.iter().any(|neighbour| neighbour.class == *class));
-        if period.requests == 0.0 || period.late > 0.0 || self.is_probing() {
-            return;
-        }
-        let is_limited = |class: &ClassId| {
-            self.held
-                .get(class)
-                .is_some_and(|held| held.restraint.level > 0)
-        };
-        for class in active_classes(neighbours).filter(|class| !is_limited(class)) {
-            let periods = self.tolerated.entry(class).or_default();
-            *periods = periods.saturating_add(1);
-        }
-    }
-
-    fn is_tolerated(&self, class: ClassId) -> bool {
-        self.tolerated.get(&class) >= Some(&HARMLESS_PERIODS)
+    fn note_delays(&mut self, neighbours: &[Neighbour], period: Symptoms) {
+        let is_well = period.requests > 0.0 && period.late == 0.0 && !self.is_probing();
+        self.without_delays.note(neighbours, |neighbour| {
+            let held = self.held.get(&neighbour.class);
+            is_well && neighbour.is_active() && held.is_none_or(|held| held.restraint.level == 0)
+        });
     }
 
     fn next_suspects(&mut self, neighbours: &[Neighbour], symptoms: Symptoms) -> Option<Suspects> {
-        let is_tolerated = |class| self.tolerated.get(&class) >= Some(&HARMLESS_PERIODS);
         self.probes
-            .next(neighbours, symptoms.is_stalled(), is_tolerated)
+            .next(neighbours, symptoms.is_stalled(), &self.without_delays)
     }
 
     /// Takes the next step against the noisy classes, or looks for them. Returns the classes to freeze.
@@ -332,7 +316,7 @@ impl Watch {
         free.retain(|neighbour| {
             neighbour.is_heavy_writer()
                 && !is_culprit(&neighbour)
-                && !self.is_tolerated(neighbour.class)
+                && !self.without_delays.covers(neighbour.class)
         });
         let newcomers = self.probes.next_writers(&free);
         let newcomers = newcomers.filter(|_| may_freeze && !culprits.is_empty());
@@ -379,7 +363,7 @@ impl Watch {
         self.settle();
     }
 
-    /// Takes back the last relaxation, if it was recent. Returns whether it did.
+    /// Undoes the last relaxation, if it was recent. Returns whether it did.
     fn undo_relaxation(&mut self, symptoms: Symptoms, needs_limits: bool) -> bool {
         let is_due = |last: &mut Relaxation| {
             // A writer that has got too much stalls the service briefly with each flush.

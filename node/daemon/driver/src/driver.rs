@@ -610,6 +610,7 @@ impl Driver {
                     self.parts.executor.token(task, epoch, token);
                 }
                 Effect::Resize(to) => self.resize(to),
+                Effect::WeighProcesses(millis) => self.parts.executor.weigh_processes(millis),
                 Effect::Freeze { tasks, duration } => self.freeze(tasks, duration),
                 Effect::Lease { task, epoch, until } => {
                     leases.push((task, epoch, self.parts.clock.monotonic(until)));

@@ -46,7 +46,6 @@ pub fn held_task(held: Allocation) -> RecoveredTask {
 pub(crate) const fn task_limits(resize: Resize) -> TaskLimits {
     TaskLimits {
         cpu_request: resize.weight,
-        yields: resize.yields,
         cpu_limit: resize.cpu_limit,
         memory_limit: resize.memory_limit,
         throttle: Throttle {

@@ -164,3 +164,37 @@ async fn a_container_is_proved_noisy_limited_and_released() {
     restrain_a_writer(&world, Path::new("/shared"), &keys, "30000").await;
     runtime.end(world).await;
 }
+
+#[tokio::test]
+async fn batch_processes_yield_to_a_container_also_beside_an_idle_service() {
+    let Some(mut runtime) = Runtime::get() else {
+        return;
+    };
+    let Some(world) = world().await else { return };
+    runtime.node(&world, 0).await;
+    let container = format!("--image {} --pull never --", runtime.image);
+    for (name, flags) in [("web", &*container), ("idle", "--")] {
+        let line = format!("--name {name} --restart always --grace 0s {flags} sleep 600");
+        world.submit(0, &words(&line)).await;
+    }
+    let file = world.root().join("pid");
+    let script = format!("echo $$ >{}; exec sleep 600", file.display());
+    let batch = ["--name", "batch", "--", "sh", "-c", &script];
+    world.submit(0, &batch).await;
+    let has_parent_weight = async |is_lowered: bool| {
+        until("the processes have their weight", FOUND, async || {
+            let pid = fs::read_to_string(&file).unwrap_or_default();
+            let weight = match pid.strip_suffix('\n') {
+                Some(pid) => setting(pid, ("cpu", "../cpu.shares"), "../cpu.weight"),
+                None => return Err("the task has not started".to_owned()),
+            };
+            let is_expected = ["51\n", "5\n"].contains(&&*weight) == is_lowered;
+            is_expected.then_some(()).ok_or(weight)
+        })
+        .await;
+    };
+    has_parent_weight(true).await;
+    world.cli(0, &["stop", "web"]).await.ok();
+    has_parent_weight(false).await;
+    runtime.end(world).await;
+}

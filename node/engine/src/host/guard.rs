@@ -6,7 +6,8 @@ mod settings;
 use std::time::Duration;
 
 use starling_placement::guard::{
-    Action, Disturbance, Guard, LATE, Neighbour, Restraint, Service, Step, Symptoms,
+    Action, Disturbance, Guard, LATE, Neighbour, Restraint, Service, Side, Step, Symptoms,
+    process_weight,
 };
 use starling_placement::sizing::cores;
 use starling_placement::{ClassId, Priority};
@@ -38,10 +39,21 @@ pub(super) struct Protection {
     has_services: bool,
     /// Whether such a task worked in the last period. A control group from the start makes short tasks slower.
     has_busy_services: bool,
+    /// Whether the processes have another weight than usual.
+    are_processes_weighed: bool,
     /// The classes that run here or are restrained.
     names: SortedMap<ClassId, Names>,
     /// The classes on this host that have a noisy neighbour anywhere.
     victims: SortedSet<ClassId>,
+}
+
+/// The measurements of one period.
+#[derive(Default)]
+struct Period {
+    services: Vec<Service>,
+    neighbours: Vec<Neighbour>,
+    processes: Side,
+    containers: Side,
 }
 
 /// The name of a class, and its latest job on this host.
@@ -137,7 +149,9 @@ impl Host {
         if !ctx.config.has_guard {
             return false;
         }
-        let (services, neighbours) = self.measure_period(ctx.now);
+        let period = self.measure_period(ctx.now);
+        self.weigh_processes(&period, ctx);
+        let (services, neighbours) = (period.services, period.neighbours);
         let learned = learned_profiles(ctx);
         let protection = &mut self.protection;
         let victims = learned
@@ -163,8 +177,18 @@ impl Host {
         has_acted
     }
 
-    /// Takes the measurements of the last period, by class.
-    fn measure_period(&mut self, now: Time) -> (Vec<Service>, Vec<Neighbour>) {
+    fn weigh_processes(&mut self, period: &Period, ctx: &mut Ctx<'_>) {
+        let capacity = cores(ctx.gossip.my_fixed().capacity.cpu);
+        let weight = process_weight(&period.processes, &period.containers, capacity);
+        let is_weighed = &mut self.protection.are_processes_weighed;
+        if std::mem::replace(is_weighed, weight.is_some()) || weight.is_some() {
+            ctx.fx.now.push(Effect::WeighProcesses(weight));
+        }
+    }
+
+    /// Takes the measurements of the last period.
+    fn measure_period(&mut self, now: Time) -> Period {
+        let mut period = Period::default();
         let mut services: SortedMap<ClassId, Service> = SortedMap::new();
         let mut neighbours: SortedMap<ClassId, Neighbour> = SortedMap::new();
         for (task, held) in &mut self.held {
@@ -173,21 +197,32 @@ impl Host {
                 continue;
             }
             let (class, priority) = (held.demand().class, held.priority());
-            let target = self
-                .jobs
-                .spec(&task.job)
-                .and_then(|spec| latency_target(spec));
+            let spec = self.jobs.spec(&task.job);
+            let target = spec.and_then(|spec| latency_target(spec));
+            let side = match spec.is_some_and(|spec| spec.container.is_some()) {
+                true => &mut period.containers,
+                false => &mut period.processes,
+            };
+            let request = held.demand().resources.cpu;
+            let weight = held.applied.map_or(request, |applied| applied.weight);
             if target.is_some() || priority >= Priority::Service {
                 let service = services.entry(class).or_insert(Service {
                     class,
                     priority,
                     symptoms: Symptoms::default(),
                 });
-                service.symptoms = service.symptoms + symptoms(held, step, target, now);
+                let symptoms = symptoms(held, step, target, now);
+                service.symptoms = service.symptoms + symptoms;
+                if priority >= Priority::Service {
+                    side.add_service(weight, symptoms);
+                }
+            }
+            if priority == Priority::Batch {
+                side.add_batch_task(weight);
             }
             if priority <= Priority::Batch {
                 add_task(neighbours.entry(class).or_default(), held, step);
-                let least = STARVED_SHARE * cores(held.demand().resources.cpu);
+                let least = STARVED_SHARE * cores(request);
                 let is_starved =
                     activity(step).is_some_and(|(used, lost)| lost > STARVED_LOSS && used < least);
                 held.starved_for = match is_starved {
@@ -196,10 +231,9 @@ impl Host {
                 };
             }
         }
-        (
-            services.into_values().collect(),
-            neighbours.into_values().collect(),
-        )
+        period.services = services.into_values().collect();
+        period.neighbours = neighbours.into_values().collect();
+        period
     }
 
     fn update_names(&mut self, is_needed: bool) {

@@ -217,27 +217,25 @@ pub(crate) async fn weights_follow_requests() {
 }
 
 /// A service in a container competes with that parent.
-pub(crate) async fn processes_that_all_yield_lower_the_weight_of_their_parent() {
+pub(crate) async fn processes_get_a_parent_with_the_requested_weight() {
     let mut world = World::new().await;
-    let mut launch = world.sh(25, "echo $$; exec sleep 60");
-    launch.resize(TaskLimits {
-        yields: true,
-        ..TaskLimits::new(50, None, None)
-    });
-    world.start(launch);
-    let pid: u32 = world.output_of(25).await.trim().parse().unwrap();
+    let pid = start_with_request(&mut world, 25, 100, false).await;
+    let limited = Launch {
+        cpu_limit: Some(500),
+        ..world.task(26, &["true"])
+    };
+    assert_eq!(world.run(limited).await, Outcome::Exited(0));
     if let Some(text) = warning(&mut world).await {
         skipped(&text);
-        return world.finish().await;
+    } else {
+        let parent_has = |weight| has_weight(cpu_group(pid).with_file_name(""), weight);
+        world.processes().weigh(Some(50));
+        until(|| parent_has(["51", "5"])).await;
+        world.processes().weigh(None);
+        until(|| !parent_has(["51", "5"])).await;
     }
-    let is_lowered = || has_weight(cpu_group(pid).parent().unwrap().to_owned(), ["51", "5"]);
-    until(is_lowered).await;
-    start_with_request(&mut world, 26, 100, false).await;
-    for (index, expected) in [(26, false), (25, true)] {
-        until(|| is_lowered() == expected).await;
-        world.executor().stop(key(index).0, 1, Outcome::Stopped);
-        assert_eq!(world.ended(index).await, Outcome::Stopped);
-    }
+    world.executor().stop(key(25).0, 1, Outcome::Stopped);
+    assert_eq!(world.ended(25).await, Outcome::Stopped);
     world.finish().await;
 }
 

@@ -68,7 +68,7 @@ const TESTS: &[(&str, Test)] = tests! {
         an_idle_runner_exits, a_corrupt_journal_is_tolerated;
     limits: memory_is_limited_and_oom_kills_are_reported, cpu_is_limited,
         a_limited_task_reports_its_start_failure, own_cpu_is_measured, weights_follow_requests,
-        processes_that_all_yield_lower_the_weight_of_their_parent,
+        processes_get_a_parent_with_the_requested_weight,
         another_user_can_read_its_memory_limit,
         a_best_effort_task_has_the_lowest_priority, the_kernel_kills_tasks_before_the_runner,
         a_task_is_resized_in_place,

@@ -4,8 +4,9 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use super::controller::Controller;
 use super::hierarchy::{Hierarchies, create_group};
-use super::{Controller, Limiter, v1, v2};
+use super::{Limiter, v1, v2};
 use crate::project::ProjectLimits;
 
 /// Name prefix of the parent group of a project's processes.
@@ -33,6 +34,7 @@ impl Limiter {
             pids: Ok(below("pids", &self.pids)?),
             cpu: below("cpu", &self.cpu),
             blkio: self.blkio.clone(),
+            scope: self.scope.clone(),
         })
     }
 }
@@ -163,6 +165,7 @@ mod tests {
         let controller = Ok(Controller::V2(base.path().to_owned()));
         let mut limiter = Limiter {
             blkio: None,
+            scope: None,
             cpu: controller.clone(),
             memory: controller.clone(),
             pids: controller,

@@ -90,6 +90,8 @@ pub(super) fn delegate(hierarchy: &Hierarchy, uid: u32, gid: u32) -> io::Result<
             chown(group.join(file), Some(uid), Some(gid))?;
         }
     }
+    // The runner balances its tasks against containers. A kernel without CPU weights lacks the file.
+    let _ = chown(hierarchy.own.join("cpu.weight"), Some(uid), Some(gid));
     Ok(())
 }
 

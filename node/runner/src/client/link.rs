@@ -46,7 +46,7 @@ pub(super) struct Link {
     pub(super) has_contexts: bool,
     pub(super) can_isolate: bool,
     /// Whether the runner is of this program's release.
-    is_current: bool,
+    pub(super) is_current: bool,
 }
 
 /// Connects to the directory's runner, starting one if none responds.

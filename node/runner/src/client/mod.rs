@@ -192,6 +192,14 @@ impl Processes {
         state.send(request.into_iter().collect(), &self.handle.shared.wake);
     }
 
+    /// Sets the CPU weight of all tasks together until the next connection, in millicores. `None` restores the usual one.
+    pub fn weigh(&self, millis: Option<u32>) {
+        let mut state = self.handle.shared.state();
+        if state.is_current {
+            state.send(vec![Request::Weigh(millis)], &self.handle.shared.wake);
+        }
+    }
+
     /// The context of a running task, whose main process is `pid`.
     pub(crate) async fn context(&self, key: Key, pid: u32) -> Result<TaskContext, InsideError> {
         let shared = &self.handle.shared;
@@ -303,6 +311,7 @@ impl Shared {
         state.can_resize = link.can_resize;
         state.has_contexts = link.has_contexts;
         state.can_isolate = link.can_isolate;
+        state.is_current = link.is_current;
         self.pid.set(link.pid);
         state.send(requests, &self.wake);
         state.send_shutdown(&self.wake);
@@ -327,6 +336,7 @@ struct State {
     can_resize: bool,
     has_contexts: bool,
     can_isolate: bool,
+    is_current: bool,
     /// The unanswered requests, at most one for each task.
     context_requests: SortedMap<Key, watch::Sender<Option<TaskContext>>>,
 }

@@ -87,8 +87,8 @@ pub(super) struct Runner {
     limiters: SortedMap<bool, Limiter>,
     /// Whether [`Timer::Weigh`] is pending.
     is_weighing: bool,
-    /// Whether the groups above all tasks have a lowered CPU weight.
-    do_parents_yield: bool,
+    /// The CPU weight of all tasks together in millicores, unless it is the usual one.
+    parent_weight: Option<u32>,
     timers: Timers,
     kills: MemoryKills,
     tasks: SortedMap<Key, Entry>,
@@ -153,7 +153,7 @@ impl Runner {
             tidying: false,
             limiters: SortedMap::new(),
             is_weighing: false,
-            do_parents_yield: false,
+            parent_weight: None,
             timers: Timers::default(),
             kills: MemoryKills::new(now),
             queue: VecDeque::new(),

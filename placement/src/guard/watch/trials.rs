@@ -87,7 +87,7 @@ impl Watch {
         }
         let has_begun = |neighbour: &Neighbour| {
             let was_active = self.active_at_freeze.contains(&neighbour.class)
-                || self.is_tolerated(neighbour.class);
+                || self.without_delays.covers(neighbour.class);
             neighbour.is_active() && !was_active && !trial.suspects.contains(&neighbour.class)
         };
         if trial.kind == TrialKind::Thaw && neighbours.iter().any(has_begun) {

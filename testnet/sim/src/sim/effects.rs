@@ -57,6 +57,7 @@ impl World {
                     }
                 }
                 Effect::Resize(resize) => self.resize(at, resize),
+                Effect::WeighProcesses(millis) => self.machines.at_mut(at).process_weight = millis,
                 Effect::Freeze { tasks, duration } => self.freeze(at, &tasks, duration),
                 Effect::Lease { task, epoch, until } => self.lease(at, task, epoch, until),
                 Effect::StopTask {

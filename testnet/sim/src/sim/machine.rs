@@ -42,6 +42,8 @@ pub struct Machine {
     pub(crate) status: Option<EngineStatus>,
     /// Link changes that the engine has processed ahead of the world's time.
     pub(super) pending_links: Vec<Change>,
+    /// The CPU weight of all processes together, unless it is the usual one.
+    pub process_weight: Option<u32>,
     /// If set, every task start fails with this reason.
     pub(super) cannot_start: Option<String>,
     /// Inputs waiting for the next batch.
@@ -87,6 +89,7 @@ impl Machine {
             status: None,
             pending_links: Vec::new(),
             is_lent: false,
+            process_weight: None,
             cannot_start: None,
             is_off: false,
             inbox: Vec::new(),

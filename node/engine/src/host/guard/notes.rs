@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use starling_placement::guard::{Restraint, Step};
+use starling_placement::guard::{Restraint, Risk, Step};
 use starling_placement::{ClassId, Priority};
 use starling_sorted::SortedMap;
 use starling_wire::{JobId, TaskId};
@@ -61,7 +61,10 @@ impl Host {
     ) -> GuardNote {
         let service_name = self.protection.job_name(service);
         let reason = match restraint.step() {
-            Step::Weight => format!("while {service_name} is at risk"),
+            Step::Weight => match restraint.risk {
+                Risk::Waits => format!("because {service_name} has waited for a CPU"),
+                Risk::LateRequests => format!("because {service_name} has responded slowly"),
+            },
             Step::Frozen if restraint.cpu_limit().is_none() => {
                 format!("to find out whether it slows {service_name}")
             }

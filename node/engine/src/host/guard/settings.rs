@@ -47,7 +47,6 @@ fn at_start(task: TaskId, epoch: Epoch, spec: &JobSpec) -> Resize {
         epoch,
         size: spec.need,
         weight: chosen_weight(spec).unwrap_or_else(|| spec.main_need().cpu),
-        yields: false,
         cpu_limit: spec.cpu_limit,
         memory_limit: spec.memory_limit,
         disk_limit: None,
@@ -120,14 +119,12 @@ impl Host {
         let restraint = restraint.filter(|_| *held.stage() != Stage::Stopping && !has_checks(spec));
         let working_set = held.usage.as_ref().map_or(0, |meter| meter.working_set());
         let cpu_limit = restraint.and_then(|restraint| restraint.cpu_limit());
-        let own = own_weight(held, size, spec);
-        let weight = self.weight(held, own, restraint);
+        let weight = self.weight(held, own_weight(held, size, spec), restraint);
         let next = Resize {
             task,
             epoch: held.epoch,
             size,
             weight: chosen_weight(spec).unwrap_or(weight),
-            yields: weight < own,
             cpu_limit: cpu_limit.into_iter().chain(spec.cpu_limit).min(),
             // No limit is the highest limit.
             memory_limit: held.applied.map_or(spec.memory_limit, |applied| {

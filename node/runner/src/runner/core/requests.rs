@@ -33,6 +33,7 @@ impl Runner {
                     .bound_logs((!settings.daemon_keeps_logs).then_some(bounds));
                 self.spawner.inherit(!settings.clean_environment);
                 self.settings = settings;
+                self.weigh_parent(now, None);
                 self.greet();
             }
             Request::Start(launches) => {
@@ -48,6 +49,7 @@ impl Runner {
             }
             Request::Token(task, epoch, token) => self.fence((task, epoch), token),
             Request::Resize(task, epoch, limits) => self.resize(now, (task, epoch), limits),
+            Request::Weigh(millis) => self.weigh_parent(now, millis),
             Request::Context(task, epoch) => self.send_context((task, epoch)),
             Request::Acknowledge(keys) => keys.into_iter().for_each(|key| self.forget(key)),
             Request::Shutdown(millis) => self.leave(now, Some(Duration::from_millis(millis))),

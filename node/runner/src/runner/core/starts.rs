@@ -223,7 +223,7 @@ impl Runner {
         Ok(self.create_group(key, tries, limits, throttle, is_best_effort))
     }
 
-    fn limiter(&mut self, is_best_effort: bool) -> &Limiter {
+    pub(super) fn limiter(&mut self, is_best_effort: bool) -> &Limiter {
         self.limiters.entry(is_best_effort).or_insert_with(|| {
             let limiter = Limiter::discover(&self.tag, is_best_effort);
             // Preparing the hierarchy may have moved the runner to another group.

@@ -23,8 +23,6 @@ const WEIGH_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Weight {
     /// The weight and the limits of a task that has no group yet.
     pending: Option<TaskLimits>,
-    /// The weight in millicores, if it is lowered for the sake of a service.
-    lowered: Option<u32>,
     is_best_effort: bool,
     started: Instant,
     /// Whether the other tasks need their weights while this one runs.
@@ -39,7 +37,6 @@ impl Weight {
             pending: request
                 .filter(|_| !has_group)
                 .map(|millis| TaskLimits::new(millis, None, None)),
-            lowered: request.filter(|_| isolation.yields),
             is_best_effort: isolation.is_best_effort,
             started,
             is_relevant: request.is_some_and(|millis| has_group || millis != DEFAULT_CPU),
@@ -55,7 +52,6 @@ impl Runner {
             Some(Entry::Running(running)) => running,
             Some(Entry::Ended(_)) | None => return,
         };
-        running.weight.lowered = limits.yields.then_some(limits.cpu_request);
         let Some(group) = &mut running.group else {
             running.weight.pending = Some(limits);
             running.weight.is_relevant = true;
@@ -79,9 +75,6 @@ impl Runner {
         if weight.is_relevant {
             self.schedule_weighing(now);
         }
-        if self.do_parents_yield != weight.lowered.is_some() {
-            self.weigh_parents();
-        }
     }
 
     fn schedule_weighing(&mut self, now: Instant) {
@@ -90,34 +83,19 @@ impl Runner {
         }
     }
 
-    /// Lowers the weight of all processes together while each of them yields. The service is then a container, whose
-    /// control group competes with their parent and not with their own groups.
-    fn weigh_parents(&mut self) {
-        let running = self.tasks.values().filter_map(|entry| match entry {
-            Entry::Running(running) => Some(running.weight),
-            _ => None,
-        });
-        let weights = running.filter(|weight| !weight.is_best_effort);
-        let total = weights.map(|weight| weight.lowered);
-        let total = total
-            .reduce(|sum, next| Some(sum?.saturating_add(next?)))
-            .flatten();
-        let did_yield = std::mem::replace(&mut self.do_parents_yield, total.is_some());
+    /// Sets the weight of all tasks together, with which they compete with containers.
+    pub(super) fn weigh_parent(&mut self, now: Instant, millis: Option<u32>) {
         // systemd resets its scope at a reload, so an unchanged weight is written again.
-        if let Some(limiter) = self
-            .limiters
-            .get(&false)
-            .filter(|_| did_yield || total.is_some())
-        {
-            limiter.weigh_parents(total, &self.tag);
+        if std::mem::replace(&mut self.parent_weight, millis).is_some() || millis.is_some() {
+            self.limiter(false).weigh_parent(millis);
+            self.schedule_weighing(now);
         }
     }
 
     /// Creates the groups of the tasks that are old enough, and lets the janitor move their processes.
     pub(super) fn weigh(&mut self, now: Instant) {
         self.is_weighing = false;
-        self.weigh_parents();
-        let (mut due, mut is_needed) = (Vec::new(), false);
+        let (mut due, mut is_needed) = (Vec::new(), self.parent_weight.is_some());
         for (key, entry) in &self.tasks {
             if let Entry::Running(running) = entry {
                 let weight = running.weight;

@@ -3,6 +3,7 @@
 use starling_placement::guard::Step;
 use starling_placement::{ClassId, Priority};
 use starling_sim::load::Program;
+use starling_wire::Container;
 
 use super::*;
 
@@ -12,6 +13,8 @@ fn machine(has_guard: bool) -> (World, NodeId) {
     options.enable_sizing(1);
     options.config.has_guard = has_guard;
     options.machines[0].capacity.memory = 1 << 30;
+    let runtime = ("containers".to_owned(), "docker".to_owned());
+    options.machines[0].labels.push(runtime);
     let mut world = World::new(1, options);
     world.checks_consistency = true;
     assert!(world.run_until(MINUTE, World::is_formed));
@@ -93,6 +96,66 @@ fn a_batch_task_yields_to_a_busy_service_from_its_start() {
     let first = |world: &World| world.load("queue").sizes.first().map(|(task, ..)| *task);
     assert!(world.run_until(MINUTE, |world| first(world).is_some()));
     assert!(world.yields(first(&world).unwrap()));
+}
+
+fn in_container(spec: JobSpec) -> JobSpec {
+    let container = Container {
+        image: "app".into(),
+        ..Container::default()
+    };
+    JobSpec {
+        container: Some(Box::new(container)),
+        ..spec
+    }
+}
+
+#[test]
+fn batch_tasks_yield_to_a_service_of_the_other_kind_also_beside_an_idle_one() {
+    for (is_container, expected) in [(true, 10..=100), (false, 8_000..=8_000)] {
+        let (mut world, node) = machine(true);
+        let endless = compute(f64::INFINITY);
+        let mut web = job_for(&mut world, "web", endless, Sizing::default());
+        let mut batch = queue(&mut world, "queue", compute(1e6), 1);
+        match is_container {
+            true => web = in_container(web),
+            false => batch = in_container(batch),
+        }
+        let idle = job_for(
+            &mut world,
+            "idle",
+            Workload::requests(APP, 0.0),
+            one_replica(),
+        );
+        for service in [web, idle] {
+            world.submit(node, service).unwrap();
+        }
+        let batch = world.submit(node, batch).unwrap();
+        world.run_for(MINUTE);
+        let weight = world.machines[&node].process_weight;
+        assert!(expected.contains(&weight.unwrap()), "{weight:?}");
+        let stop = Command::Stop(starling_engine::Target::Job(batch));
+        command(&mut world, batch, stop);
+        world.run_for(MINUTE);
+        assert_eq!(world.machines[&node].process_weight, None);
+    }
+}
+
+#[test]
+fn a_service_that_stalls_again_and_again_is_not_shown_as_met_between_the_stalls() {
+    let (mut world, node) = machine(true);
+    let job = serve(&mut world, node, one_replica(), 8.0);
+    let mut states = Vec::new();
+    for second in 0..300 {
+        let wait = if second % 40 < 6 { 1.0 } else { 0.0 };
+        let kind = Workload::requests(App::new(0.1, wait, 64, 0.5), 8.0).kind;
+        world.change_workload("web", |workload| workload.kind = kind);
+        world.run_for(SECOND);
+        states.push(status(&world, job).state);
+    }
+    assert_eq!(states[180..], [TargetState::NotMet; 120]);
+    assert_eq!(events(&world, EventKind::TargetMissed), 1);
+    world.run_for(MINUTE);
+    assert_eq!(status(&world, job).state, TargetState::Met);
 }
 
 #[test]
