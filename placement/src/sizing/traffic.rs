@@ -19,7 +19,8 @@ pub struct RequestCounts {
     /// Requests that were answered or have failed.
     #[serde(rename = "d")]
     pub done: u64,
-    /// Requests among `done` that failed or took longer than the job's `p95` target.
+    /// Requests that failed or took longer than the job's `p95` target, including an estimate of those that waited as
+    /// long for a connection of their client's pool.
     #[serde(rename = "s")]
     pub slow: u64,
     /// Unanswered requests that are older than the target.
@@ -97,8 +98,13 @@ pub struct Latencies(SortedMap<u8, u32>);
 impl Latencies {
     /// Counts one request.
     pub fn record(&mut self, latency: Duration) {
+        self.record_many(latency, 1);
+    }
+
+    /// Counts several requests with the same latency.
+    pub fn record_many(&mut self, latency: Duration, requests: u32) {
         let bucket = BUCKETS_PER_DOUBLING * libm::log2(1e6 * latency.as_secs_f64());
-        self.count(bucket as u8, 1);
+        self.count(bucket as u8, requests);
     }
 
     fn count(&mut self, bucket: u8, requests: u32) {

@@ -27,6 +27,7 @@ mod links;
 mod local;
 pub mod log;
 mod meters;
+mod pool;
 mod process;
 pub mod protocol;
 mod relay;

@@ -12,6 +12,7 @@ use starling_wire::{JobId, NodeId};
 use tokio::time::Instant;
 
 use crate::endpoint::Key;
+use crate::pool::Pool;
 use crate::protocol::PlacementUsage;
 use crate::view::{LocatedEndpoint, View};
 
@@ -50,6 +51,7 @@ struct Meter {
     unanswered: usize,
     /// The time at which each unanswered request becomes overdue, and its sequence number.
     deadlines: SortedSet<(Instant, u64)>,
+    pool: Pool,
 }
 
 impl Meters {
@@ -95,7 +97,11 @@ impl Meters {
             begun: 0,
             unanswered: 0,
             deadlines: SortedSet::new(),
+            pool: Pool::default(),
         });
+        if purpose == Purpose::Proxy {
+            meter.pool.on_open();
+        }
         meter.open += 1;
         meter.counts.open += u32::from(purpose != Purpose::HealthCheck);
         Counted {
@@ -129,6 +135,8 @@ impl Meters {
                 .count()
                 .try_into()
                 .unwrap_or(u32::MAX);
+            let held = meter.pool.take(now);
+            counts.slow += held.requests();
             all.push(PlacementUsage {
                 key: *key,
                 host: meter.host,
@@ -136,6 +144,7 @@ impl Meters {
                 open: meter.open,
                 counts,
                 latencies: std::mem::take(&mut meter.latencies),
+                held,
                 span: now - meter.first.take().unwrap_or(now),
             });
             meter.open > 0 || meter.unanswered > 0
@@ -158,9 +167,11 @@ impl Counted {
         let mut state = self.meters.0.lock();
         let meter = state.get_mut(&self.key)?;
         meter.counts.untimed += u64::from(meter.turn_target.is_none());
-        meter
-            .turn_target
-            .map(|target| self.begin(meter, Instant::now(), Some(target)))
+        let (target, now) = (meter.turn_target?, Instant::now());
+        meter.pool.on_request(now);
+        let mut request = self.begin(meter, now, Some(target));
+        request.turn_target = Some(target);
+        Some(request)
     }
 
     /// Records that the task has accepted the connection. For a request, which began at `since`, returns its timer.
@@ -188,6 +199,7 @@ impl Counted {
             key: self.key,
             since,
             deadline,
+            turn_target: None,
             has_failed: false,
             status: StatusCode::OK,
         }
@@ -198,6 +210,9 @@ impl Drop for Counted {
     fn drop(&mut self) {
         let mut state = self.meters.0.lock();
         if let Some(meter) = state.get_mut(&self.key) {
+            if self.purpose == Purpose::Proxy {
+                meter.pool.on_close();
+            }
             meter.open -= 1;
             meter.counts.open -= u32::from(self.purpose != Purpose::HealthCheck);
         }
@@ -212,6 +227,8 @@ pub(crate) struct PendingRequest {
     since: Instant,
     /// Its entry in [`Meter::deadlines`], if the job has a latency target.
     deadline: Option<(Instant, u64)>,
+    /// The latency target, if it is a request by service name.
+    turn_target: Option<Duration>,
     has_failed: bool,
     status: StatusCode,
 }
@@ -224,6 +241,7 @@ impl PendingRequest {
             meter.deadlines.remove(deadline);
             deadline.0 += now - self.since;
             meter.deadlines.insert(*deadline);
+            meter.pool.on_sent(now);
         }
         self.since = now;
     }
@@ -249,6 +267,9 @@ impl Drop for PendingRequest {
             meter.deadlines.remove(&deadline);
             now > deadline.0
         });
+        if let Some(target) = self.turn_target {
+            meter.pool.on_response(now, target);
+        }
         meter.counts.done += 1;
         let is_slow = is_late || self.has_failed;
         meter.counts.slow += u64::from(is_slow);
@@ -305,6 +326,24 @@ mod tests {
         assert!(proxied.accepted(now, None).is_none() && meters.is_in_use(job));
         let counts = meters.take(now)[0].counts;
         assert_eq!((counts.connections, counts.open, counts.arrived), (1, 1, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stall_of_a_pool_makes_more_requests_slow_than_were_sent() {
+        let (meters, target) = (Meters::default(), Some(Duration::from_millis(10)));
+        let pool = [(); 2].map(|()| TurnCounter::new(open(&meters, target, Purpose::Proxy)));
+        let all = |sender| pool.iter().for_each(|turns| turns.observe(sender));
+        for _ in 0..500 {
+            all(Client);
+            all(Server);
+        }
+        assert_eq!(meters.take(Instant::now())[0].counts.slow, 0);
+        all(Client);
+        tokio::time::advance(Duration::from_millis(515)).await;
+        all(Server);
+        let usage = &meters.take(Instant::now())[0];
+        assert_eq!((usage.latencies.requests(), usage.held.requests()), (2, 50));
+        assert_eq!((usage.counts.done, usage.counts.slow), (2, 52));
     }
 
     #[test]

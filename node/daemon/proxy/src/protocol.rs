@@ -248,6 +248,9 @@ pub struct PlacementUsage {
     pub latencies: Latencies,
     /// The time since the first of those requests began.
     pub span: Duration,
+    /// The estimated waits of the requests that clients could not send in time.
+    #[serde(default)]
+    pub held: Latencies,
 }
 
 /// The connections that one limit counts.

@@ -160,6 +160,7 @@ impl Ledger {
             (meter.seen, meter.is_metered, meter.counts) =
                 (now, it.is_metered, meter.counts.plus(it.counts));
             meter.latencies.add(&it.latencies);
+            meter.latencies.add(&it.held);
             if !it.latencies.is_empty() {
                 let recent = self.recent.entry(it.key.0.job).or_insert_with(|| Recent {
                     began: now.checked_sub(it.span).unwrap_or(now),
@@ -298,6 +299,7 @@ mod tests {
         (counts.done, counts.open) = (done, open);
         (0..done).for_each(|_| latencies.record(Duration::ZERO));
         let placement = PlacementUsage {
+            held: Latencies::default(),
             key: endpoint(0).key(),
             host: HOST,
             is_metered,
