@@ -169,8 +169,13 @@ fn check_best_effort(guest: &mut Guest, purpose: &str, ordinary: &[Task; 2]) {
     }
 }
 
-/// Each kind of batch task yields to each kind of service.
-fn check_batch(guest: &mut Guest) {
+#[test]
+#[ignore = "takes minutes in emulated machines"]
+fn each_kind_of_batch_task_yields_to_each_kind_of_service() {
+    let Some(lab) = Lab::with_docker() else {
+        return;
+    };
+    let guest = &mut boot(&lab);
     for service_kind in KINDS {
         let service = Task::start(guest, "open", service_kind, "service", "restart = 'always'");
         for kind in KINDS {
@@ -260,7 +265,7 @@ fn check_guard(guest: &mut Guest, kind: &str) {
     };
     let job = format!(
         "name = '{name}'\nclass = '{name}'\ngrace = '0s'\n{keys}\n\
-         command = ['sh', '-c', 'while :; do echo >/srv/beat/file; done 2>/dev/null', '{name}']"
+         command = ['sh', '-c', 'while :; do echo >>/srv/beat/file; done 2>/dev/null', '{name}']"
     );
     let apply = "cat >/tmp/job.toml && starling apply --detach -f /tmp/job.toml";
     assert_eq!(guest.run(apply, &job).code, 0);
@@ -290,7 +295,6 @@ fn the_guard_takes_each_step_against_processes_and_containers() {
         return;
     };
     let guest = &mut boot(&lab);
-    check_batch(guest);
     guest.ok(SERVICE);
     for kind in KINDS {
         check_guard(guest, kind);
