@@ -236,24 +236,35 @@ fn boot(lab: &Lab) -> Guest {
     guest
 }
 
-/// A service that is slow while any task writes to `/srv/beat`, and three clients.
+/// A service that is slow while any task writes to `/srv/beat`, and eight clients. They use only built-in commands,
+/// because an emulated machine would be slow by itself if each request started programs.
 const SERVICE: &str = r#"set -e
 install -d -m 777 /srv/beat
 cat >/srv/answer <<'END'
-#!/bin/sh
-while read -r line && [ ${#line} -gt 1 ]; do :; done
-: >/srv/beat/file
-sleep 0.3
-[ -s /srv/beat/file ] && sleep 1.5
-printf 'HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n'
+#!/bin/bash
+exec 9<> <(:)
+while read -r line; do
+    [ ${#line} = 1 ] || continue
+    echo >/srv/beat/began.$$
+    read -t 0.5 -u 9
+    [ /srv/beat/file -nt /srv/beat/began.$$ ] && read -t 1 -u 9
+    printf 'HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n'
+done
 END
-chmod +x /srv/answer
+cat >/srv/ask <<'END'
+#!/bin/bash
+exec <>/dev/tcp/127.0.0.1/80 >&0
+while printf 'GET / HTTP/1.1\r\nHost: web.lan\r\n\r\n' && read -r line && [[ $line = *200* ]]; do
+    while read -r line && [ ${#line} -gt 1 ]; do :; done
+done
+END
+chmod +x /srv/answer /srv/ask
 sed -i '1i ingress = true\nacme = "off"' /etc/starling/config.toml
 systemctl reload starling
-starling run --name web --restart always --expose auto --publish web.lan --target p95=1500ms -- \
+starling run --name web --restart always --expose auto --publish web.lan --target p95=1400ms -- \
     sh -c 'exec busybox nc -ll -p $STARLING_PORT -e /srv/answer'
-for client in 1 2 3; do
-    systemd-run sh -c 'while :; do busybox wget -qO- --header "Host: web.lan" http://127.0.0.1/; sleep 0.2; done'
+for client in $(seq 8); do
+    systemd-run --property=Restart=always --property=RestartSec=3 /srv/ask
 done"#;
 
 /// No limit keeps the writer from slowing the service, so the guard takes all of its steps.
@@ -265,7 +276,7 @@ fn check_guard(guest: &mut Guest, kind: &str) {
     };
     let job = format!(
         "name = '{name}'\nclass = '{name}'\ngrace = '0s'\n{keys}\n\
-         command = ['sh', '-c', 'while :; do echo >>/srv/beat/file; done 2>/dev/null', '{name}']"
+         command = ['sh', '-c', 'while :; do echo >/srv/beat/file; done 2>/dev/null', '{name}']"
     );
     let apply = "cat >/tmp/job.toml && starling apply --detach -f /tmp/job.toml";
     assert_eq!(guest.run(apply, &job).code, 0);
