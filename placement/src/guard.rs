@@ -116,11 +116,13 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Evaluates one period. Returns the actions, each with the service that it is for.
+    /// Evaluates one period. Returns the actions, each with the service that it is for. `is_known` tells whether the
+    /// cluster has learned that its first class slows its second.
     pub fn step(
         &mut self,
         services: &[Service],
         neighbours: &[Neighbour],
+        is_known: impl Fn(ClassId, ClassId) -> bool,
     ) -> Vec<(Service, Action)> {
         self.remember(neighbours);
         self.watches.retain(|class, watch| {
@@ -135,6 +137,7 @@ impl Guard {
             // Two experiments at once would be taken for each other's effect.
             let may_freeze = !self.watches.values().any(Watch::is_probing);
             let watch = self.watches.entry(service.class).or_default();
+            watch.recall(&lower, |noisy| is_known(noisy, service.class));
             let decided = watch.step(service, &lower, may_freeze);
             actions.extend(decided.into_iter().map(|action| (*service, action)));
         }

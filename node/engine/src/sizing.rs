@@ -182,7 +182,7 @@ pub enum Shortfall {
     Errors(u8),
     /// The length of the queue cannot be read.
     NoBacklog,
-    /// Responses stay slow although the tasks get the CPU that they ask for.
+    /// Responses are often slow although the tasks get the CPU that they ask for.
     Slow,
 }
 
@@ -200,7 +200,7 @@ impl Shortfall {
             Self::NotCpuBound => "more CPU does not help".to_owned(),
             Self::NoReports => "a task or an ingress does not report".to_owned(),
             Self::NoProgress => "progress is unknown".to_owned(),
-            Self::Slow => "responses stay slow".to_owned(),
+            Self::Slow => "responses are often slow".to_owned(),
             Self::NoBacklog => "the backlog cannot be read".to_owned(),
             Self::Errors(percent) => format!("{percent}% of the responses are server errors"),
         }
@@ -216,7 +216,7 @@ impl Shortfall {
             Self::NoCapacity(_) => "add a node, or stop other jobs",
             Self::Quota => "raise the quota with `starling project set`",
             Self::NotCpuBound | Self::Slow => {
-                "check the disks and services that the job waits for and its number of threads, or relax the target"
+                "check its noisy neighbours in `starling why`, the disks and services that it waits for and its number of threads, or relax the target"
             }
             Self::Errors(_) => "check `starling logs` and the services that the job uses",
             Self::NoBacklog => {

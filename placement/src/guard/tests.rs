@@ -16,6 +16,8 @@ struct Host {
     cores: f64,
     has_writer: bool,
     has_compiler: bool,
+    /// The class that the cluster knows to slow the service.
+    known: Option<ClassId>,
     /// The bytes per second that the compiler writes.
     compiler_disk: f64,
     /// The share of late requests and the wait for a CPU, given the restraints of the writer and the compiler.
@@ -44,6 +46,7 @@ impl Host {
             cores: 0.2,
             has_writer: true,
             has_compiler: true,
+            known: None,
             compiler_disk: 1e6,
             truth,
             unreported: Symptoms::default(),
@@ -95,7 +98,9 @@ impl Host {
                 Some(neighbour(SLEEPER, 0.0, 0.0)),
             ];
             let neighbours: Vec<Neighbour> = neighbours.into_iter().flatten().collect();
-            let actions = self.guard.step(&[service], &neighbours);
+            let actions = self.guard.step(&[service], &neighbours, |noisy, _| {
+                self.known == Some(noisy)
+            });
             self.actions.extend(actions.into_iter().map(|it| it.1));
         }
     }
@@ -251,7 +256,7 @@ fn two_classes_that_each_suffice_are_limited_together_and_neither_is_blamed() {
         let most = restraints.map(activity).into_iter().fold(0.0, f64::max);
         (if most > 0.25 { 0.6 } else { 0.0 }, 0.0)
     });
-    host.run(29);
+    host.run(55);
     let steps = [WRITER, COMPILER, SLEEPER].map(|class| host.step_of(class));
     let expected = [Step::DiskLimit, Step::DiskLimit, Step::Weight].map(Some);
     assert_eq!((steps, host.blamed()), (expected, vec![]));
@@ -334,7 +339,7 @@ fn a_proof_outlasts_an_update_of_the_service() {
         class: WRITER,
         ..Neighbour::default()
     };
-    host.guard.step(&[], &[writer]);
+    host.guard.step(&[], &[writer], |_, _| false);
     assert_eq!(host.restraint(WRITER), None);
     host.run(4);
     assert!(host.step_of(WRITER) > Some(Step::Weight));
@@ -367,12 +372,83 @@ fn a_short_stall_takes_back_the_relaxation_of_a_proved_class() {
     assert_eq!(level(&host), before);
 }
 
+/// The writer flushes at times that happen to coincide with the probe of the compiler.
+#[test]
+fn one_relapse_beside_a_writer_does_not_convict_another_class() {
+    let mut host = Host::new(1, |_| (0.6, 0.0));
+    while host.step_of(COMPILER) != Some(Step::Frozen) {
+        host.run(1);
+    }
+    host.truth = |_| (0.0, 0.0);
+    host.run(4);
+    host.truth = |[writer, _]| (0.6 * activity(writer).floor(), 0.0);
+    host.run(30);
+    assert_eq!(host.blamed(), [WRITER]);
+    assert_eq!(host.step_of(COMPILER), Some(Step::Weight));
+}
+
+#[test]
+fn a_class_that_relapses_twice_is_blamed_beside_a_writer() {
+    let mut host = Host::new(1, |[_, compiler]| (0.6 * activity(compiler).floor(), 0.0));
+    host.run(50);
+    assert_eq!(host.blamed(), [COMPILER]);
+}
+
+#[test]
+fn a_writer_may_need_some_seconds_to_fill_the_file_cache_again() {
+    let mut host = Host::new(1, |[writer, _]| (0.6 * activity(writer).floor(), 0.0));
+    host.run(3);
+    host.truth = |_| (0.0, 0.0);
+    host.run(9);
+    host.truth = |[writer, _]| (0.6 * activity(writer).floor(), 0.0);
+    host.run(5);
+    assert_eq!((host.blamed(), host.freezes()), (vec![WRITER], 1));
+}
+
+#[test]
+fn a_known_writer_is_limited_without_a_probe_unless_that_does_not_help() {
+    let mut host = Host::new(1, |_| (0.9, 0.0));
+    host.known = Some(WRITER);
+    host.run(4);
+    assert_eq!(host.step_of(WRITER), Some(Step::CpuLimit));
+    assert_eq!(host.freezes(), 0);
+    host.run(30);
+    for _ in 0..300 {
+        host.run(1);
+        assert_eq!(host.restraint(WRITER).unwrap().level, 0);
+    }
+}
+
+#[test]
+fn a_late_relapse_also_slows_the_next_relaxation() {
+    let level = |host: &Host| host.restraint(WRITER).unwrap().level;
+    let holds = [0, 12].map(|delay| {
+        let periods_until_relaxed = |host: &mut Host| {
+            let before = level(host);
+            (0..100).position(|_| {
+                host.run(1);
+                level(host) < before
+            })
+        };
+        let mut host = host_with_a_limited_writer();
+        for delay in [0, delay] {
+            periods_until_relaxed(&mut host);
+            host.run(delay);
+            host.truth = |_| (0.6, 0.0);
+            host.run(3);
+            host.truth = |_| (0.0, 0.0);
+        }
+        periods_until_relaxed(&mut host)
+    });
+    assert!(holds.iter().all(|hold| *hold >= Some(40)), "{holds:?}");
+}
+
 #[test]
 fn restraints_end_with_their_service_and_spare_its_priority() {
     let mut host = Host::new(1, |_| (0.5, 2.0));
     host.run(4);
     assert!(host.guard.restraint(COMPILER, Priority::Service).is_none());
     assert!(host.restraint(COMPILER).is_some());
-    host.guard.step(&[], &[]);
+    host.guard.step(&[], &[], |_, _| false);
     assert!(host.restraint(COMPILER).is_none());
 }

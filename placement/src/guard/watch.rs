@@ -50,6 +50,8 @@ struct Restrained {
     /// The calm periods since its last change, and the number of relapses after its relaxations.
     calm: u32,
     relapses: u32,
+    /// Whether its last change was a relaxation.
+    is_relaxed: bool,
     /// The periods for which it stays evicted.
     evicted_for: u32,
     /// The cores that the service used once the last tightening had helped. Before that, it was blocked or catching up.
@@ -95,8 +97,11 @@ pub(super) struct Watch {
     /// The classes that were active early enough in the last freeze for their effect to show in it.
     active_at_freeze: SortedSet<ClassId>,
     probes: Probes,
-    /// The classes that a probe on this host has proved noisy.
+    /// The classes that a probe has proved noisy, and those among them that were taken from the cluster's knowledge.
     proved: SortedSet<ClassId>,
+    recalled: SortedSet<ClassId>,
+    /// The suspects whose last relapse may have been the work of a writer.
+    unconfirmed: Suspects,
     /// The classes that were busy with their own weight, while the service did not wait for a CPU.
     without_waits: Tolerance,
     /// The classes that were active without limits, while no request was late.
@@ -145,6 +150,20 @@ impl Watch {
         proved.retain(|class| neighbours.iter().any(|neighbour| neighbour.class == *class));
         self.proved = proved;
         !self.proved.is_empty()
+    }
+
+    /// Accepts the cluster's findings about writers, whose probes take long. One that a freeze here refutes stays refuted.
+    pub(super) fn recall(&mut self, neighbours: &[Neighbour], is_known: impl Fn(ClassId) -> bool) {
+        self.recalled.retain(|class| {
+            self.held.contains_key(class)
+                || neighbours.iter().any(|neighbour| neighbour.class == *class)
+        });
+        for neighbour in neighbours {
+            let class = neighbour.class;
+            if neighbour.is_heavy_writer() && is_known(class) && self.recalled.insert(class) {
+                self.proved.insert(class);
+            }
+        }
     }
 
     /// Evaluates one period. `neighbours` have a lower priority than the service.
@@ -345,12 +364,23 @@ impl Watch {
             return None;
         };
         self.active_at_freeze = active_classes(neighbours).collect();
-        let mut frozen = neighbours
-            .iter()
-            .filter(|neighbour| suspects.contains(&neighbour.class));
-        self.begin_trial(kind, suspects.clone(), symptoms)
-            .has_writer = frozen.any(Neighbour::is_heavy_writer);
+        let mut frozen = neighbours.to_vec();
+        frozen.retain(|neighbour| suspects.contains(&neighbour.class));
+        let is_confounded = frozen.iter().any(|suspect| {
+            let mut all = neighbours.iter();
+            all.any(|other| self.may_be_mistaken_for(suspect, other))
+        });
+        let trial = self.begin_trial(kind, suspects.clone(), symptoms);
+        trial.has_writer = frozen.iter().any(Neighbour::is_heavy_writer);
+        trial.is_confounded = is_confounded;
         Some(suspects)
+    }
+
+    /// Whether the bursts of a writer, which come and go by themselves, may pass for the effect of a suspect.
+    fn may_be_mistaken_for(&self, suspect: &Neighbour, other: &Neighbour) -> bool {
+        let is_tolerated = |neighbour: &Neighbour| self.without_delays.covers(neighbour.class);
+        let is_newer = is_tolerated(other) && !is_tolerated(suspect);
+        other.is_heavy_writer() && !suspect.is_heavy_writer() && !is_newer
     }
 
     fn limit(&mut self, culprits: &[&Neighbour], levels: u32) {
@@ -358,6 +388,7 @@ impl Watch {
             let held = self.held.entry(culprit.class).or_default();
             let levels = levels.max(std::mem::take(&mut held.suspended));
             held.restraint.tighten(levels, culprit);
+            held.relapses += u32::from(std::mem::take(&mut held.is_relaxed));
             held.load = None;
         }
         self.settle();
@@ -376,6 +407,7 @@ impl Watch {
         let restored = Restrained {
             calm: 0,
             relapses: last.before.relapses + 1,
+            is_relaxed: false,
             ..last.before
         };
         self.held.insert(last.class, restored);
@@ -424,6 +456,7 @@ impl Watch {
         });
         self.freezes = 0;
         held.calm = 0;
+        held.is_relaxed = true;
         match held.restraint.level.checked_sub(1) {
             Some(level) => held.restraint.level = level,
             None => drop(self.held.remove(&class)),

@@ -164,7 +164,11 @@ impl Host {
         let protected = || services.iter().filter(is_protected);
         protection.has_services = protected().next().is_some();
         protection.has_busy_services = protected().any(|service| service.symptoms.has_work());
-        let actions = protection.guard.step(&services, &neighbours);
+        let is_known = |noisy, service| {
+            learned
+                .is_some_and(|learned| learned.victims(noisy).any(|(victim, _)| victim == service))
+        };
+        let actions = protection.guard.step(&services, &neighbours, is_known);
         if !services.is_empty() {
             tracing::trace!(?services, ?neighbours, ?actions, "guard period");
         }

@@ -6,8 +6,9 @@ use super::{LEVELS_AFTER_PROOF, LONG_LAG, Restrained, TRIAL_PERIODS, Watch, acti
 use crate::guard::probe::Suspects;
 use crate::guard::{Action, Neighbour, Symptoms};
 
-/// Maximum number of periods in which a relapse is awaited after a freeze.
+/// Maximum number of periods in which a relapse is awaited after a freeze. A writer must first fill the file cache.
 const RELAPSE_PERIODS: u32 = 4;
+const WRITER_RELAPSE_PERIODS: u32 = 8;
 /// A class is evicted when only freezing it has helped this many times in a row.
 const MAX_FREEZES: u32 = 5;
 /// The periods for which the host then refuses it.
@@ -20,6 +21,8 @@ pub(super) struct Trial {
     pub(super) suspects: Suspects,
     /// Whether a suspect wrote much before it was frozen.
     pub(super) has_writer: bool,
+    /// Whether a proof must be repeated, because a writer may cause the relapse.
+    pub(super) is_confounded: bool,
     before: Symptoms,
     /// The periods until the change shows.
     lag: u32,
@@ -29,6 +32,13 @@ pub(super) struct Trial {
 }
 
 impl Trial {
+    const fn relapse_periods(&self) -> u32 {
+        match self.has_writer {
+            true => WRITER_RELAPSE_PERIODS,
+            false => RELAPSE_PERIODS,
+        }
+    }
+
     /// Whether the requests may still be late only because they queued up before the freeze, or because the kernel is
     /// writing the file cache of the suspects.
     fn needs_more_time(&self) -> bool {
@@ -62,6 +72,7 @@ impl Watch {
             kind,
             suspects,
             has_writer: false,
+            is_confounded: false,
             before,
             lag: self.lag(),
             age: 0,
@@ -103,7 +114,7 @@ impl Watch {
             return self.on_proof(&trial, slowdown, neighbours);
         }
         match trial.kind {
-            TrialKind::Thaw if trial.age == lag + RELAPSE_PERIODS => {
+            TrialKind::Thaw if trial.age == lag + trial.relapse_periods() => {
                 self.probes.note_in_vain(trial.suspects);
             }
             TrialKind::Weight if is_over => return blame_for_waits(&trial),
@@ -130,7 +141,9 @@ impl Watch {
     fn end_probe(&mut self, trial: Trial) {
         self.probes.note_frozen(&trial.suspects, trial.after);
         if trial.after.is_better_than(&trial.before) {
-            self.begin_trial(TrialKind::Thaw, trial.suspects, trial.before);
+            let thaw = self.begin_trial(TrialKind::Thaw, trial.suspects, trial.before);
+            thaw.has_writer = trial.has_writer;
+            thaw.is_confounded = trial.is_confounded;
         } else {
             self.probes.note_in_vain(trial.suspects);
         }
@@ -138,6 +151,11 @@ impl Watch {
 
     /// Limits the suspects. Only a single class is blamed, because a group may include innocent ones.
     fn on_proof(&mut self, trial: &Trial, slowdown: f64, neighbours: &[Neighbour]) -> Vec<Action> {
+        if std::mem::take(&mut self.unconfirmed) != trial.suspects && trial.is_confounded {
+            // A new round has begun, in which the writers come first.
+            self.unconfirmed.clone_from(&trial.suspects);
+            return Vec::new();
+        }
         let suspects = &trial.suspects[..];
         let culprits = neighbours
             .iter()
