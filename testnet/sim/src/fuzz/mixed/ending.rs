@@ -103,12 +103,19 @@ impl Run<'_> {
                 let creates_volume =
                     volumes.any(|name| engine.volumes().all(|it| it.volume != name));
                 let is_one_time = job.spec.partition == Partition::Wait;
-                job.tasks.iter().any(|it| {
-                    let is_awaited = (creates_volume && it.state == TaskState::Starting)
-                        || (is_one_time
-                            && matches!(it.state, TaskState::Starting | TaskState::Running));
-                    is_awaited && it.node.is_some_and(|node| gone.contains(&node))
-                })
+                // A new owner may know the host only from the lease that it has granted. The user reads it in `why`.
+                let is_advised = is_one_time
+                    && job
+                        .waits
+                        .as_ref()
+                        .is_some_and(|(_, reason)| reason.contains("`starling nodes rm "));
+                is_advised
+                    || job.tasks.iter().any(|it| {
+                        let is_awaited = (creates_volume && it.state == TaskState::Starting)
+                            || (is_one_time
+                                && matches!(it.state, TaskState::Starting | TaskState::Running));
+                        is_awaited && it.node.is_some_and(|node| gone.contains(&node))
+                    })
             })
         });
         let has_unused_spare = gone.len() > self.destroyed.len();
