@@ -116,7 +116,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Evaluates one period. Returns the actions, each with the service that it is for. `is_known` tells whether the
+    /// Evaluates one period. Returns the actions, each with the service that it is for. `is_known` returns whether the
     /// cluster has learned that its first class slows its second.
     pub fn step(
         &mut self,
