@@ -372,6 +372,22 @@ fn a_short_stall_takes_back_the_relaxation_of_a_proved_class() {
     assert_eq!(level(&host), before);
 }
 
+#[test]
+fn a_writer_whose_rare_flushes_stall_the_service_keeps_its_disk_limit() {
+    let mut host = host_with_a_limited_writer();
+    let before = host.late_periods;
+    for _ in 0..60 {
+        host.truth = |_| (0.0, 0.0);
+        host.run(29);
+        host.truth = |[writer, _]| (if activity(writer) > 0.2 { 0.7 } else { 0.0 }, 0.0);
+        host.run(1);
+    }
+    assert!(host.late_periods - before <= 10, "{}", host.late_periods);
+    host.truth = |_| (0.0, 0.0);
+    host.run(3_600);
+    assert_eq!(host.step_of(WRITER), None);
+}
+
 /// The writer flushes at times that happen to coincide with the probe of the compiler.
 #[test]
 fn one_relapse_beside_a_writer_does_not_convict_another_class() {

@@ -201,6 +201,9 @@ impl Watch {
         {
             return Vec::new();
         }
+        if !needs_limits && self.limit_bursts(neighbours, symptoms) {
+            return Vec::new();
+        }
         if !needs_limits {
             // A wait for a CPU, or a burst, is only a reason to keep the weights.
             self.relax_among(|held| held.restraint.level > 0);
@@ -392,6 +395,23 @@ impl Watch {
             held.load = None;
         }
         self.settle();
+    }
+
+    /// Tightens the limits of proved writers that have lost their disk limit, after one stall. Their data reaches the disk
+    /// in bursts, long after a relaxation. Returns whether there were any.
+    fn limit_bursts(&mut self, neighbours: &[Neighbour], symptoms: Symptoms) -> bool {
+        let may_burst = |neighbour: &&Neighbour| {
+            let held = self.held.get(&neighbour.class);
+            self.proved.contains(&neighbour.class)
+                && neighbour.is_heavy_writer()
+                && held.is_some_and(|held| held.is_relaxed && held.restraint.disk_limit().is_none())
+        };
+        let writers: Vec<&Neighbour> = neighbours.iter().filter(may_burst).collect();
+        let is_due = symptoms.is_late() && !writers.is_empty();
+        if is_due {
+            self.limit(&writers, LEVELS_PER_STEP);
+        }
+        is_due
     }
 
     /// Undoes the last relaxation, if it was recent. Returns whether it did.

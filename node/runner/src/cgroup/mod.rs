@@ -16,6 +16,7 @@ mod systemd;
 mod throttle;
 mod v1;
 mod v2;
+mod write_behind;
 
 use std::fs;
 use std::path::{Path, PathBuf};

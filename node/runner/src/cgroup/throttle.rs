@@ -1,7 +1,7 @@
 //! The limits on disk bandwidth and file cache that the engine's guard sets for a while.
 //!
 //! Version 1 limits only direct and synchronous I/O, and reclaims the cache only when memory is short. There the CPU
-//! limit that comes with them slows a writer.
+//! limit that comes with them slows a writer, and [`write_behind`] spreads its data over time.
 
 use std::fs;
 use std::path::Path;
@@ -9,6 +9,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::Hierarchies;
+use super::write_behind::{self, WRITE_LIMITS};
 
 /// The name of the version 1 controller for disks.
 pub(super) const BLKIO: &str = "blkio";
@@ -34,7 +35,11 @@ impl Throttle {
     /// Sets the limits that a group has files for. Errors are ignored: some devices cannot be limited, and the guard
     /// takes its next step if these limits do not help.
     pub(super) fn apply(self, group: &Path) {
+        let was_limited = write_behind::is_limited(group);
         self.apply_to(group, &disks());
+        if !was_limited && write_behind::is_limited(group) {
+            write_behind::start(group);
+        }
     }
 
     fn apply_to(self, group: &Path, disks: &[String]) {
@@ -53,7 +58,7 @@ impl Throttle {
         for disk in disks {
             write("io.max", format!("{disk} rbps={v2} wbps={v2}"));
             write("blkio.throttle.read_bps_device", format!("{disk} {v1}"));
-            write("blkio.throttle.write_bps_device", format!("{disk} {v1}"));
+            write(WRITE_LIMITS, format!("{disk} {v1}"));
         }
     }
 
