@@ -24,8 +24,11 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const SETTLE_TIME: Duration = Duration::from_millis(1_250);
 /// Maximum time to wait for a task to start. It may be pulling an image.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time to watch a service whose tasks restart.
+/// Maximum time to wait for the next attempt of a task.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum time to watch a service, and the same once a task has exited. Three attempts take long on a slow machine.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(15);
+const CRASH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of services that are watched at a time.
 const CONCURRENT_WATCHES: usize = 64;
 /// Number of output lines in a crash report, and the maximum number of characters of each.
@@ -69,7 +72,7 @@ fn settle_time(job: &JobDetail) -> Duration {
     if job.summary.state != JobState::Active {
         Duration::ZERO
     } else if job.tasks.iter().any(is_restarting) {
-        WATCH_TIMEOUT
+        RESTART_TIMEOUT
     } else if job.summary.starting > 0 || is_being_placed {
         START_TIMEOUT
     } else if exits(job) > 0 {
@@ -134,7 +137,11 @@ impl Deployer<'_> {
             if last.replace(counts) != Some(counts) {
                 changed = Instant::now();
             }
-            if changed.elapsed() >= settle_time(&job) || begin.elapsed() >= WATCH_TIMEOUT {
+            let limit = match exits(&job) {
+                0 => WATCH_TIMEOUT,
+                _ => CRASH_TIMEOUT,
+            };
+            if changed.elapsed() >= settle_time(&job) || begin.elapsed() >= limit {
                 let health = summary.health();
                 let text = health.sentence(&summary.qualified_name());
                 if health.level.is_problem() && (summary.pending > 0 || exits(&job) > 0) {

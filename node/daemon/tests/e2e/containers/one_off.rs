@@ -1,6 +1,6 @@
 //! `starling exec --new` with containers.
 
-use starling_api::{JobState, TaskState};
+use starling_api::{JobDetail, JobState, TaskState};
 use tokio::io::AsyncReadExt;
 
 use super::runtime::{Runtime, docker};
@@ -44,10 +44,12 @@ async fn a_new_container_repairs_its_service_and_leaves_nothing() {
         .replace("IMAGE", &runtime.image)
         .replace("PROJECT", &project);
     std::fs::write(&file, text).unwrap();
-    world
-        .cli(0, &["apply", "-f", file.to_str().unwrap()])
-        .await
-        .fails(1);
+    let apply = ["apply", "--detach", "-f", file.to_str().unwrap()];
+    world.cli(0, &apply).await.ok();
+    let jobs = world.client(0).jobs().await.unwrap().items;
+    let web = jobs.iter().find(|job| job.name == "web").unwrap();
+    let has_crashed = |job: &JobDetail| job.tasks.iter().any(|task| task.attempts > 0);
+    world.job_when(0, &web.id, has_crashed).await;
     let new = async |args: &[&str]| world.cli(0, &[&["exec", "--new"], args].concat()).await;
 
     new(&["web"]).await.fails(9);
