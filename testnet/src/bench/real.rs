@@ -63,8 +63,6 @@ enum Part {
     Costs,
     /// gunicorn with and without a p95 target, and the p95 of PostgreSQL by its name
     Latency,
-    /// One of five neighbours of PostgreSQL is noisy
-    Blame,
     /// PostgreSQL beside a recurring backup
     Backup,
     /// The CPU use of a daemon with 30 services
@@ -97,14 +95,13 @@ impl Part {
             Self::Costs => services::costs(lab).await,
             Self::Latency => services::latency(lab).await,
             Self::Overhead => services::overhead(lab).await,
-            Self::Blame => neighbours::blame(lab).await,
             Self::Backup => neighbours::backup(lab).await,
         }
     }
 
     /// Whether its figures are outcomes, and not the accuracy of the model.
     const fn has_rival(self) -> bool {
-        !matches!(self, Self::Costs | Self::Blame)
+        !matches!(self, Self::Costs)
     }
 }
 
