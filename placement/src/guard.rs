@@ -3,9 +3,10 @@
 //!
 //! The host calls [`Guard::step`] once a second. While a service is at risk, the guard lowers the CPU weight of its
 //! neighbours, which costs them no idle CPU. It limits only a class that has been shown to slow the service: the service
-//! recovered while the class was frozen, and relapsed afterwards.
+//! recovered while the class was frozen or limited for a trial, and relapsed afterwards.
 
 mod balance;
+mod bursts;
 mod probe;
 mod restraint;
 mod symptoms;

@@ -30,13 +30,19 @@ fn classes<'a>(neighbours: impl IntoIterator<Item = &'a Neighbour>) -> Suspects 
 }
 
 /// The neighbours whose use of a resource is comparable with the largest.
-fn most_active(
+pub(super) fn most_active(
     neighbours: &[Neighbour],
     use_of: fn(&Neighbour) -> f64,
 ) -> impl Iterator<Item = &Neighbour> {
     let least = COMPARABLE * neighbours.iter().map(use_of).fold(0.0, f64::max);
     let neighbours = neighbours.iter();
     neighbours.filter(move |neighbour| use_of(neighbour) >= least)
+}
+
+/// The slowdown to publish for a neighbour, from the symptoms without it and beside it.
+pub(super) fn slowdown(without: Symptoms, beside: Symptoms) -> f64 {
+    let factor = beside.mean_latency() / without.mean_latency().max(f64::EPSILON);
+    factor.clamp(SLOWDOWNS.0, SLOWDOWNS.1)
 }
 
 /// The rank of a class among the single suspects. Writers come first.
@@ -144,9 +150,9 @@ impl Probes {
         if !has_relapsed || !frozen.is_better_than(thawed) || thawed.sigmas_above(frozen) < sigmas {
             return None;
         }
-        let slowdown = thawed.mean_latency() / frozen.mean_latency().max(f64::EPSILON);
+        let slowdown = slowdown(*frozen, *thawed);
         *self = Self::default();
-        Some(slowdown.clamp(SLOWDOWNS.0, SLOWDOWNS.1))
+        Some(slowdown)
     }
 
     pub(super) fn note_in_vain(&mut self, suspects: Suspects) {

@@ -8,6 +8,8 @@ const BATCH_DIVISOR: u32 = 20;
 /// The level from which disks and memory are limited too, and the highest level.
 const DISK_LEVEL: u32 = 3;
 pub(super) const MAX_LEVEL: u32 = 5;
+/// The levels by which limits are tightened after a proof.
+pub(super) const LEVELS_AFTER_PROOF: u32 = 4;
 /// The lowest limits of a task, in millicores and in bytes per second.
 const MIN_CPU: u32 = 10;
 const MIN_DISK: f64 = 128e3;
@@ -55,6 +57,8 @@ pub struct Restraint {
     disk: f64,
     pub(super) is_frozen: bool,
     pub(super) is_evicted: bool,
+    /// Whether it only serves to find out whether the class slows the service.
+    pub is_trial: bool,
     /// The reason for the restraint.
     pub risk: Risk,
 }

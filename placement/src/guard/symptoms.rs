@@ -65,6 +65,11 @@ impl Symptoms {
         self.used / self.seconds.max(f64::EPSILON)
     }
 
+    /// The requests per second.
+    pub(super) fn rate(&self) -> f64 {
+        self.requests / self.seconds.max(f64::EPSILON)
+    }
+
     /// The cores that the service has used or waited for.
     pub(super) fn demand(&self) -> f64 {
         (self.used + self.waited) / self.seconds.max(f64::EPSILON)
@@ -92,6 +97,11 @@ impl Symptoms {
         self.late_share() >= CLEARLY_LATE_SHARE && self.late_periods >= MIN_LATE
     }
 
+    /// The same for a single period.
+    pub(super) fn is_clearly_late_once(&self) -> bool {
+        self.late_share() >= CLEARLY_LATE_SHARE && self.late >= MIN_LATE
+    }
+
     /// Whether the service has used a noticeable part of a core.
     pub fn has_work(&self) -> bool {
         self.cores() > MIN_USE
@@ -108,8 +118,7 @@ impl Symptoms {
 
     /// Whether requests are answered much faster than `before`, or many more of them.
     pub(super) fn is_catching_up(&self, before: &Self) -> bool {
-        let rate = |symptoms: &Self| symptoms.requests / symptoms.seconds.max(f64::EPSILON);
-        rate(self) >= CATCHING_UP * rate(before)
+        self.rate() >= CATCHING_UP * before.rate()
             || CATCHING_UP * self.mean_latency() <= before.mean_latency()
     }
 

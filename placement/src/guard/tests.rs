@@ -372,6 +372,48 @@ fn a_short_stall_takes_back_the_relaxation_of_a_proved_class() {
     assert_eq!(level(&host), before);
 }
 
+/// Runs a host whose writer stalls the service for two periods in each `interval`, unless it has a disk limit.
+fn run_with_bursts(host: &mut Host, interval: u32, rounds: u32) {
+    for _ in 0..rounds {
+        host.truth = |_| (0.0, 0.0);
+        host.run(interval - 2);
+        host.truth = |[writer, _]| (if activity(writer) > 0.2 { 0.8 } else { 0.0 }, 0.0);
+        host.run(2);
+    }
+}
+
+#[test]
+fn a_writer_is_found_although_the_service_recovers_between_its_bursts() {
+    for interval in [8, 13, 20, 30, 40] {
+        let mut host = Host::new(1, |_| (0.0, 0.0));
+        run_with_bursts(&mut host, interval, 20);
+        assert_eq!(host.blamed(), [WRITER], "every {interval}");
+        assert!(host.late_periods <= 18, "{}", host.late_periods);
+        assert!(host.step_of(COMPILER) <= Some(Step::Weight));
+    }
+}
+
+#[test]
+fn a_writer_is_seldom_blamed_or_limited_for_the_random_stalls_of_a_service() {
+    let (mut blamed, mut limited) = (0, 0);
+    for seed in 0..600 {
+        let mut host = Host::new(seed, |_| (0.0, 0.0));
+        let chance = [0.1, 0.05, 0.03, 0.02][usize::try_from(seed % 4).unwrap()];
+        for _ in 0..600 {
+            host.truth = match host.rng.random_bool(chance) {
+                true => |_| (0.8, 0.0),
+                false => |_| (0.0, 0.0),
+            };
+            host.run(1);
+            let restraint = host.restraint(WRITER);
+            limited += u32::from(restraint.is_some_and(|restraint| restraint.level > 0));
+        }
+        blamed += host.blamed().len();
+    }
+    assert!(blamed <= 600 / 40, "{blamed} of 600");
+    assert!(limited <= 600 * 600 / 5, "{limited}");
+}
+
 #[test]
 fn a_writer_whose_rare_flushes_stall_the_service_keeps_its_disk_limit() {
     let mut host = host_with_a_limited_writer();

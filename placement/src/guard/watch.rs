@@ -1,12 +1,14 @@
 //! The controller for one service: it tightens the restraints of the neighbours quickly, and relaxes them slowly.
 
 mod trials;
+mod writers;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use starling_sorted::{SortedMap, SortedSet};
 
+use super::bursts::{Bursts, Progress};
 use super::probe::{Probes, Suspects};
 use super::tolerance::Tolerance;
 use super::{Action, Disturbance, Neighbour, Restraint, Risk, Service, Symptoms};
@@ -27,9 +29,8 @@ const MAX_WINDOW: usize = 10;
 const ENOUGH_REQUESTS: f64 = 20.0;
 /// A service that is only slightly late justifies limits if that shows in this many of those periods.
 const LASTING_PERIODS: f64 = 6.0;
-/// The levels by which limits are tightened while a target stays at risk, and after a proof.
+/// The levels by which limits are tightened while a target stays at risk.
 const LEVELS_PER_STEP: u32 = 2;
-const LEVELS_AFTER_PROOF: u32 = 4;
 /// The calm periods after which a limit is doubled, or the weight restored. Each relapse doubles them, up to the maximum.
 const FIRST_HOLD: u32 = 10;
 const WEIGHT_HOLD: u32 = 60;
@@ -97,6 +98,7 @@ pub(super) struct Watch {
     /// The classes that were active early enough in the last freeze for their effect to show in it.
     active_at_freeze: SortedSet<ClassId>,
     probes: Probes,
+    bursts: Bursts,
     /// The classes that a probe has proved noisy, and those among them that were taken from the cluster's knowledge.
     proved: SortedSet<ClassId>,
     recalled: SortedSet<ClassId>,
@@ -118,15 +120,27 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) fn restraint(&self, class: ClassId, priority: Priority) -> Option<Restraint> {
-        let held = self.held.get(&class).filter(|_| priority < self.priority)?;
-        let mut restraint = held.restraint;
-        restraint.risk = self.risk;
-        restraint.is_evicted = held.evicted_for > 0;
-        restraint.is_frozen = self.trial.as_ref().is_some_and(|trial| {
-            matches!(trial.kind, TrialKind::Probe | TrialKind::Relief)
-                && trial.suspects.contains(&class)
+        if priority >= self.priority {
+            return None;
+        }
+        let held = self.held.get(&class).map(|held| {
+            let mut restraint = self.during_trial(class, held.restraint);
+            restraint.is_evicted = held.evicted_for > 0;
+            restraint
         });
+        let both = held.into_iter().chain(self.bursts.restraint(class));
+        let mut restraint = both.max_by_key(Restraint::tightness)?;
+        restraint.risk = self.risk;
         Some(restraint)
+    }
+
+    fn during_trial(&self, class: ClassId, mut restraint: Restraint) -> Restraint {
+        let trial = self.trial.as_ref();
+        let trial = trial.filter(|trial| trial.suspects.contains(&class));
+        let kind = trial.map(|trial| trial.kind);
+        restraint.is_frozen = matches!(kind, Some(TrialKind::Probe | TrialKind::Relief));
+        restraint.is_trial = kind == Some(TrialKind::Probe);
+        restraint
     }
 
     pub(super) fn is_probing(&self) -> bool {
@@ -137,7 +151,7 @@ impl Watch {
     pub(super) fn disturbance(&self) -> Disturbance {
         if self.held.values().any(|held| held.restraint.level > 0) {
             Disturbance::Proved
-        } else if self.is_probing() || self.after_freeze > 0 {
+        } else if self.is_probing() || self.after_freeze > 0 || self.bursts.has_trial() {
             Disturbance::Suspected
         } else {
             Disturbance::Unknown
@@ -177,8 +191,15 @@ impl Watch {
         let period = service.symptoms.counted();
         self.advance(period);
         self.note_delays(neighbours, period);
+        let progress = self.bursts.step(period, neighbours);
+        if let Progress::Proved(suspects, slowdown) = &progress {
+            return self.convict_for_bursts(suspects, *slowdown, neighbours);
+        }
         if let Some(trial) = self.trial.take() {
             return self.continue_trial(trial, period, neighbours);
+        }
+        if matches!(progress, Progress::Measuring) || self.try_writers(neighbours) {
+            return Vec::new();
         }
         let Some(symptoms) = self.window() else {
             return Vec::new();
@@ -394,24 +415,8 @@ impl Watch {
             held.relapses += u32::from(std::mem::take(&mut held.is_relaxed));
             held.load = None;
         }
+        self.bursts.forget_stalls();
         self.settle();
-    }
-
-    /// Tightens the limits of proved writers that have lost their disk limit, after one stall. Their data reaches the disk
-    /// in bursts, long after a relaxation. Returns whether there were any.
-    fn limit_bursts(&mut self, neighbours: &[Neighbour], symptoms: Symptoms) -> bool {
-        let may_burst = |neighbour: &&Neighbour| {
-            let held = self.held.get(&neighbour.class);
-            self.proved.contains(&neighbour.class)
-                && neighbour.is_heavy_writer()
-                && held.is_some_and(|held| held.is_relaxed && held.restraint.disk_limit().is_none())
-        };
-        let writers: Vec<&Neighbour> = neighbours.iter().filter(may_burst).collect();
-        let is_due = symptoms.is_late() && !writers.is_empty();
-        if is_due {
-            self.limit(&writers, LEVELS_PER_STEP);
-        }
-        is_due
     }
 
     /// Undoes the last relaxation, if it was recent. Returns whether it did.

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use super::{LEVELS_AFTER_PROOF, LONG_LAG, Restrained, TRIAL_PERIODS, Watch, active_classes};
+use super::{LONG_LAG, Restrained, TRIAL_PERIODS, Watch, active_classes};
+use crate::classes::ClassId;
 use crate::guard::probe::Suspects;
+use crate::guard::restraint::LEVELS_AFTER_PROOF;
 use crate::guard::{Action, Neighbour, Symptoms};
 
 /// Maximum number of periods in which a relapse is awaited after a freeze. A writer must first fill the file cache.
@@ -149,14 +151,22 @@ impl Watch {
         }
     }
 
-    /// Limits the suspects. Only a single class is blamed, because a group may include innocent ones.
     fn on_proof(&mut self, trial: &Trial, slowdown: f64, neighbours: &[Neighbour]) -> Vec<Action> {
         if std::mem::take(&mut self.unconfirmed) != trial.suspects && trial.is_confounded {
             // A new round has begun, in which the writers come first.
             self.unconfirmed.clone_from(&trial.suspects);
             return Vec::new();
         }
-        let suspects = &trial.suspects[..];
+        self.convict(&trial.suspects, slowdown, neighbours)
+    }
+
+    /// Limits the suspects. Only a single class is blamed, because a group may include innocent ones.
+    pub(super) fn convict(
+        &mut self,
+        suspects: &[ClassId],
+        slowdown: f64,
+        neighbours: &[Neighbour],
+    ) -> Vec<Action> {
         let culprits = neighbours
             .iter()
             .filter(|neighbour| suspects.contains(&neighbour.class));

@@ -65,7 +65,7 @@ impl Host {
                 Risk::Waits => format!("because {service_name} has waited for a CPU"),
                 Risk::LateRequests => format!("because {service_name} has responded slowly"),
             },
-            Step::Frozen if restraint.cpu_limit().is_none() => {
+            _ if restraint.is_trial => {
                 format!("to find out whether it slows {service_name}")
             }
             _ => format!("because {service_name} misses its target otherwise"),
