@@ -61,6 +61,11 @@ impl Record {
         last.filter(|is_met| !**is_met).count() >= 2
     }
 
+    /// Whether the target was missed in the last measured minute, or so far in the current one.
+    pub(super) fn is_missing(&self) -> bool {
+        self.minutes.back() == Some(&false) || self.minute.is_some_and(|(.., over)| over > 0.0)
+    }
+
     pub(super) const fn state(&self) -> (TargetState, Option<Shortfall>) {
         (self.state, self.shortfall)
     }

@@ -40,8 +40,11 @@ pub(super) struct Scaler {
     /// Since when hosts have refused growth, and since when no task has been measured.
     refused_since: Option<Time>,
     silent_since: Option<Time>,
-    /// When the target was last missed.
-    missed_at: Time,
+    /// Whether the target was missed in the last period, and when it was last missed.
+    is_missed: bool,
+    missed_at: Option<Time>,
+    /// Whether that miss began less than a minute after an earlier one.
+    is_intermittent: bool,
     next_move: Time,
     moves: u32,
     next_replication: Time,
@@ -88,7 +91,9 @@ impl Scaler {
             settled: None,
             refused_since: None,
             silent_since: None,
-            missed_at: now,
+            is_missed: false,
+            missed_at: None,
+            is_intermittent: false,
             next_move: now + MINUTE,
             moves: 0,
             next_replication: now,
@@ -113,6 +118,21 @@ impl Scaler {
             now < *until && peak >= SIMILAR_LOAD * load && !self.controller.is_futile()
         });
         settled.map_or(0, |(count, ..)| count)
+    }
+
+    fn has_missed_lately(&self, now: Time) -> bool {
+        self.missed_at.is_some_and(|at| now < at + MINUTE)
+    }
+
+    fn note_miss(&mut self, now: Time) {
+        let is_missed = self.controller.missed_for() > Some(0.0);
+        if is_missed && !self.is_missed {
+            self.is_intermittent = self.has_missed_lately(now);
+        }
+        self.is_missed = is_missed;
+        if is_missed {
+            self.missed_at = Some(now);
+        }
     }
 
     /// The state of the target. `obstacle` is the reason why capacity is missing, if any is.
@@ -298,15 +318,19 @@ impl Supervision {
         ctx: &mut Ctx<'_>,
     ) {
         let goal = scaler.controller.goal();
-        if scaler.controller.missed_for() > Some(0.0) {
-            scaler.missed_at = ctx.now;
-        }
+        scaler.note_miss(ctx.now);
+        let has_missed = scaler.has_missed_lately(ctx.now);
         let state = match (scaler.state(obstacle, ctx.now), self.record.state()) {
             // A service that stalls every half minute has good windows between the stalls.
             ((TargetState::Met, _), before @ (TargetState::NotMet, Some(Shortfall::Slow)))
-                if ctx.now < scaler.missed_at + MINUTE =>
+                if has_missed =>
             {
                 before
+            }
+            ((TargetState::Met, _), _)
+                if has_missed && scaler.is_intermittent && self.record.is_missing() =>
+            {
+                (TargetState::Adjusting, None)
             }
             // A reason stands until the target is met, also while the capacity is adjusted.
             ((TargetState::Adjusting, _), before @ (TargetState::NotMet, _))

@@ -152,6 +152,7 @@ fn a_service_that_stalls_again_and_again_is_not_shown_as_met_between_the_stalls(
         world.run_for(SECOND);
         states.push(status(&world, job).state);
     }
+    assert!(!states[50..].contains(&TargetState::Met), "{states:?}");
     assert_eq!(states[180..], [TargetState::NotMet; 120]);
     assert_eq!(events(&world, EventKind::TargetMissed), 1);
     world.run_for(MINUTE);
@@ -274,6 +275,25 @@ fn a_writer_is_found_although_its_effect_outlasts_a_short_freeze() {
     world.submit(node, spec).unwrap();
     let is_limited = |world: &World| step_against(world, node, "writer") == Some(Step::DiskLimit);
     assert!(world.run_until(MINUTE, is_limited));
+}
+
+#[test]
+fn a_writer_is_found_although_it_stalls_the_service_only_in_bursts() {
+    let (mut world, node) = machine(true);
+    serve(&mut world, node, one_replica(), 8.0);
+    let spec = queue(&mut world, "writer", writer(), 1);
+    world.submit(node, spec).unwrap();
+    for second in 0..600 {
+        let is_flushing = second % 20 >= 18;
+        world.change_workload("writer", |writer| {
+            writer.disk_wait = if is_flushing { 0.8 } else { 0.0 };
+        });
+        world.run_for(SECOND);
+    }
+    let learned = world.engine(node).unwrap().learned();
+    assert_eq!(learned.victims(ClassId::of("writer")).count(), 1);
+    let share = slow_share(&world, 4);
+    assert!(share < 0.03, "{share}");
 }
 
 #[test]
