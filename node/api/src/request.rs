@@ -241,7 +241,7 @@ pub struct JobRequest {
     pub dir: Option<String>,
     /// User to run as. Containers accept `USER` or `USER:GROUP`, as names from the image or numeric IDs. Default: the
     /// image's user for containers; otherwise the node's `task_user` if the daemon runs as root, or else the daemon's
-    /// user.
+    /// user. A process can run as another user only if the node lists that in `allow_user`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// CPU limit per task, in cores (`2`, `0.5`) or millicores (`500m`). It is also reserved, unless `request` sets a
