@@ -153,7 +153,8 @@ impl Tasks {
             let span = meter.measure(threads, nanos_of(tree.ticks), elapsed, cpus);
             let (disk, read) = io_counters(processes).unzip();
             meter.read_bytes = meter.read_bytes.max(read.unwrap_or(0));
-            meter.total.disk_bytes = disk.map(|now| now.max(meter.total.disk_bytes.unwrap_or(0)));
+            // A process may exit during the reading. The next one would otherwise count the whole total again.
+            meter.total.disk_bytes = meter.total.disk_bytes.max(disk);
             if !meter.is_best_effort && span.lost + span.wanted >= elapsed / MIN_ACTIVE_DIVISOR {
                 lost += span.lost;
                 active += span.lost + span.wanted.min(elapsed - span.lost);
@@ -485,6 +486,20 @@ mod tests {
         assert_eq!(limited(500, 3_500, 1_500, 10), [0, 750]);
         // Contention keeps a task below its limit.
         assert_eq!(limited(500, 500, 0, 0), [500, 0]);
+    }
+
+    #[test]
+    fn a_child_that_exits_during_a_sample_does_not_reset_the_disk_traffic() {
+        let job = JobId(7);
+        let key = (TaskId { job, index: 0 }, 1);
+        let me = std::process::id();
+        let mut measured = Tasks::default();
+        for pids in [vec![me], vec![me, u32::MAX]] {
+            let mut tree = Processes::default();
+            tree.pids = pids;
+            measured.measure(&[(key, tree)], me, SECOND, 1.0);
+            assert!(measured.meters[&key].total.disk_bytes.is_some());
+        }
     }
 
     #[test]
