@@ -138,8 +138,8 @@ impl Guard {
             // Two experiments at once would be taken for each other's effect.
             let may_freeze = !self.watches.values().any(Watch::is_probing);
             let watch = self.watches.entry(service.class).or_default();
-            watch.recall(&lower, |noisy| is_known(noisy, service.class));
-            let decided = watch.step(service, &lower, may_freeze);
+            let is_noisy = |class| is_known(class, service.class);
+            let decided = watch.step(service, &lower, may_freeze, is_noisy);
             actions.extend(decided.into_iter().map(|action| (*service, action)));
         }
         actions

@@ -40,6 +40,14 @@ pub(super) enum Progress {
 }
 
 #[derive(Clone, Debug)]
+struct Stall {
+    /// The periods since it began.
+    age: u32,
+    /// The classes that ran then.
+    present: SortedSet<ClassId>,
+}
+
+#[derive(Clone, Debug)]
 struct Trial {
     /// The suspects, and their limits in the first phase.
     limits: SortedMap<ClassId, Restraint>,
@@ -80,8 +88,8 @@ impl Trial {
 /// The recent stalls of one service, and the trial to which they have led.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Bursts {
-    /// The periods since the beginning of each recent stall, newest first.
-    stalls: VecDeque<u32>,
+    /// The recent stalls, newest first.
+    stalls: VecDeque<Stall>,
     /// The periods for which the last stall may still continue.
     stall_continues: u32,
     trial: Option<Trial>,
@@ -104,7 +112,7 @@ impl Bursts {
     /// Evaluates one period.
     pub(super) fn step(&mut self, period: Symptoms, neighbours: &[Neighbour]) -> Progress {
         self.pause = self.pause.saturating_sub(1);
-        let is_new_stall = self.note_stall(period);
+        let is_new_stall = self.note_stall(period, neighbours);
         let Some(trial) = &mut self.trial else {
             return Progress::Idle;
         };
@@ -118,14 +126,14 @@ impl Bursts {
                 return Progress::Measuring;
             }
             trial.limited = trial.limited + period;
-            if period.is_clearly_late_once() {
+            if period.is_significantly_late() {
                 self.fail();
             }
             return Progress::Idle;
         }
         trial.released = trial.released + period;
         trial.stalls += u32::from(is_new_stall);
-        trial.stalled_periods += u32::from(period.is_clearly_late_once());
+        trial.stalled_periods += u32::from(period.is_significantly_late());
         // A relapse may be the work of a class that has just begun.
         let has_newcomer = active.any(|class| !trial.active.contains(&class));
         let has_relapsed =
@@ -143,13 +151,17 @@ impl Bursts {
         Progress::Measuring
     }
 
-    /// Limits the largest of these writers, if the service keeps stalling. Returns whether a trial has begun.
+    /// Limits the largest of these writers, if the service keeps stalling beside them. Returns whether a trial has begun.
     pub(super) fn try_writers(&mut self, writers: &[Neighbour]) -> bool {
         let is_due = self.stalls.len() == STALLS && self.pause == 0 && self.trial.is_none();
-        if !is_due || writers.is_empty() {
+        let Some(first) = self.stalls.back().filter(|_| is_due) else {
+            return false;
+        };
+        let largest = || most_active(writers, |writer| writer.disk);
+        if writers.is_empty() || !largest().all(|writer| first.present.contains(&writer.class)) {
             return false;
         }
-        let limits = most_active(writers, |writer| writer.disk).map(|writer| {
+        let limits = largest().map(|writer| {
             let mut restraint = Restraint::default();
             restraint.tighten(LEVELS_AFTER_PROOF, writer);
             restraint.is_trial = true;
@@ -157,7 +169,7 @@ impl Bursts {
         });
         self.trial = Some(Trial {
             limits: limits.collect(),
-            span: self.stalls[STALLS - 1] - self.stalls[0],
+            span: first.age - self.stalls[0].age,
             age: 0,
             active: writers.iter().map(|writer| writer.class).collect(),
             limited: Symptoms::default(),
@@ -174,17 +186,20 @@ impl Bursts {
     }
 
     /// Returns whether a stall has begun in this period.
-    fn note_stall(&mut self, period: Symptoms) -> bool {
-        self.stalls.iter_mut().for_each(|age| *age += 1);
-        self.stalls.retain(|age| *age <= MAX_SPAN);
-        let is_new = period.is_clearly_late_once() && self.stall_continues == 0;
-        self.stall_continues = match period.is_clearly_late_once() {
+    fn note_stall(&mut self, period: Symptoms, neighbours: &[Neighbour]) -> bool {
+        self.stalls.iter_mut().for_each(|stall| stall.age += 1);
+        self.stalls.retain(|stall| stall.age <= MAX_SPAN);
+        let is_new = period.is_significantly_late() && self.stall_continues == 0;
+        self.stall_continues = match period.is_significantly_late() {
             true => SAME_STALL,
             false => self.stall_continues.saturating_sub(1),
         };
         if is_new {
             self.stalls.truncate(STALLS - 1);
-            self.stalls.push_front(0);
+            self.stalls.push_front(Stall {
+                age: 0,
+                present: neighbours.iter().map(|neighbour| neighbour.class).collect(),
+            });
         }
         is_new
     }

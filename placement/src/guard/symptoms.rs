@@ -10,6 +10,8 @@ const LATE_SHARE: f64 = 0.05;
 const CLEARLY_LATE_SHARE: f64 = 0.3;
 /// One late request or period may be chance.
 const MIN_LATE: f64 = 2.0;
+/// The standard deviations from which an excess of late requests is significant.
+const SIGNIFICANT_SIGMAS: f64 = 3.0;
 /// A service is stalled if it waits for a CPU for this part of its CPU time.
 const STALLED: f64 = 0.25;
 /// The factor by which a service is faster while it works off a queue.
@@ -97,9 +99,10 @@ impl Symptoms {
         self.late_share() >= CLEARLY_LATE_SHARE && self.late_periods >= MIN_LATE
     }
 
-    /// The same for a single period.
-    pub(super) fn is_clearly_late_once(&self) -> bool {
-        self.late_share() >= CLEARLY_LATE_SHARE && self.late >= MIN_LATE
+    /// Whether more requests were late than chance explains for a service that just meets its target.
+    pub(super) fn is_significantly_late(&self) -> bool {
+        let expected = LATE_SHARE * self.requests;
+        self.late >= MIN_LATE.max(expected + SIGNIFICANT_SIGMAS * libm::sqrt(expected))
     }
 
     /// Whether the service has used a noticeable part of a core.

@@ -393,6 +393,36 @@ fn a_writer_is_found_although_the_service_recovers_between_its_bursts() {
     }
 }
 
+/// Only one of the statements of a transaction waits for the disk.
+#[test]
+fn a_writer_is_found_although_its_bursts_delay_only_some_requests() {
+    let mut host = Host::new(1, |_| (0.0, 0.0));
+    host.requests = 700;
+    for _ in 0..30 {
+        host.truth = |_| (0.0, 0.0);
+        host.run(4);
+        host.truth = |[writer, _]| (if activity(writer) > 0.2 { 0.15 } else { 0.0 }, 0.0);
+        host.run(1);
+    }
+    assert_eq!(host.blamed(), [WRITER]);
+}
+
+#[test]
+fn a_class_that_is_known_for_its_cpu_use_is_not_taken_for_the_noisy_writer() {
+    let mut host = Host::new(1, |_| (0.0, 0.0));
+    (host.known, host.compiler_disk) = (Some(COMPILER), 3e6);
+    host.has_writer = false;
+    host.run(10);
+    host.has_writer = true;
+    host.run(10);
+    host.truth = |[writer, _]| (0.6 * activity(writer).floor(), 0.0);
+    for _ in 0..30 {
+        host.run(1);
+        assert!(host.step_of(COMPILER) <= Some(Step::Weight));
+    }
+    assert_eq!(host.blamed(), [WRITER]);
+}
+
 #[test]
 fn a_writer_is_seldom_blamed_or_limited_for_the_random_stalls_of_a_service() {
     let (mut blamed, mut limited) = (0, 0);

@@ -166,26 +166,14 @@ impl Watch {
         !self.proved.is_empty()
     }
 
-    /// Accepts the cluster's findings about writers, whose probes take long. One that a freeze here refutes stays refuted.
-    pub(super) fn recall(&mut self, neighbours: &[Neighbour], is_known: impl Fn(ClassId) -> bool) {
-        self.recalled.retain(|class| {
-            self.held.contains_key(class)
-                || neighbours.iter().any(|neighbour| neighbour.class == *class)
-        });
-        for neighbour in neighbours {
-            let class = neighbour.class;
-            if neighbour.is_heavy_writer() && is_known(class) && self.recalled.insert(class) {
-                self.proved.insert(class);
-            }
-        }
-    }
-
-    /// Evaluates one period. `neighbours` have a lower priority than the service.
+    /// Evaluates one period. `neighbours` have a lower priority than the service. `is_known` returns whether the cluster
+    /// has learned that a class slows it.
     pub(super) fn step(
         &mut self,
         service: &Service,
         neighbours: &[Neighbour],
         may_freeze: bool,
+        is_known: impl Fn(ClassId) -> bool,
     ) -> Vec<Action> {
         self.priority = service.priority;
         let period = service.symptoms.counted();
@@ -231,6 +219,7 @@ impl Watch {
             return Vec::new();
         }
         self.held.values_mut().for_each(|held| held.calm = 0);
+        self.recall(neighbours, is_known);
         let freeze = self.tighten(neighbours, symptoms, may_freeze);
         let duration = Duration::from_secs((self.lag() + TRIAL_PERIODS).into());
         Vec::from_iter(freeze.map(|classes| Action::Freeze(classes, duration)))

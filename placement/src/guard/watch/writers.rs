@@ -1,16 +1,33 @@
-//! The controller's measures against writers whose data reaches the disk in [bursts](crate::guard::bursts).
+//! The controller's measures against writers, which a short freeze does not always expose.
 
 use super::{LEVELS_PER_STEP, Watch};
 use crate::classes::ClassId;
+use crate::guard::probe::most_active;
 use crate::guard::{Action, Neighbour, Symptoms};
 
-/// Such a writer begins with this many relapses, so that a relaxation lasts longer than the time between its bursts.
+/// A writer with [bursts](crate::guard::bursts) begins with this many relapses, so that a relaxation outlasts the
+/// time between them.
 const FIRST_RELAPSES: u32 = 3;
 
 impl Watch {
     fn is_unlimited_writer(&self, neighbour: &Neighbour) -> bool {
         let held = self.held.get(&neighbour.class);
         neighbour.is_heavy_writer() && held.is_none_or(|held| held.restraint.disk_limit().is_none())
+    }
+
+    /// Accepts the cluster's findings about the largest writers, whose probes take long. One that a freeze here refutes
+    /// stays refuted.
+    pub(super) fn recall(&mut self, neighbours: &[Neighbour], is_known: impl Fn(ClassId) -> bool) {
+        self.recalled.retain(|class| {
+            self.held.contains_key(class)
+                || neighbours.iter().any(|neighbour| neighbour.class == *class)
+        });
+        for writer in most_active(neighbours, |neighbour| neighbour.disk) {
+            let class = writer.class;
+            if writer.is_heavy_writer() && is_known(class) && self.recalled.insert(class) {
+                self.proved.insert(class);
+            }
+        }
     }
 
     /// Begins a trial with limits, if the service keeps stalling beside writers. Returns whether it did.
