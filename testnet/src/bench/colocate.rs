@@ -237,7 +237,11 @@ pub(crate) async fn run(args: &Args) -> Result<ExitCode, BenchError> {
         );
         let table = match part {
             Part::Live => {
-                let run = async |policy, seed| live::run(&exe()?, policy, seed, args.verbose).await;
+                let exe = exe()?;
+                let costs = live::calibrate(&exe).await?;
+                eprintln!("  CPU seconds: {costs:.4?}");
+                let run =
+                    async |policy, seed| live::run(&exe, &costs, policy, seed, args.verbose).await;
                 Box::pin(compare(args, name, run)).await?
             }
             Part::Simulated => {

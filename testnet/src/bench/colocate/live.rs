@@ -38,8 +38,19 @@ const QUEUE_LENGTH: u32 = 20_000;
 /// The items of each queue and the requests to each server from which their costs are measured.
 const CALIBRATION_ITEMS: u32 = 6;
 const CALIBRATION_REQUESTS: u32 = 400;
+/// The cheapest of this many series of items counts. The first use of memory and files is much more expensive.
+const CALIBRATION_SERIES: u32 = 3;
+const ALL_SERVERS: [Server; 3] = [Server::Nginx, Server::Postgres, Server::Redis];
 /// The periods at the lowest load before the first that is judged.
 const WARM_UP: usize = 2;
+
+/// The CPU seconds of one item of each queue, and of one request to each server. All runs use the same, so that they
+/// get the same load and their work is comparable.
+#[derive(Debug)]
+pub(super) struct Costs {
+    items: Vec<f64>,
+    requests: Vec<f64>,
+}
 
 /// The seconds for which the servers' core has been busy, and has existed.
 fn core_times() -> Result<(f64, f64), BenchError> {
@@ -107,8 +118,8 @@ async fn correct_costs(clients: &mut [(Arc<Client>, f64)]) -> Result<(), BenchEr
     Ok(())
 }
 
-/// The CPU seconds of one item of each queue.
-async fn item_costs(lab: &Lab) -> Result<Vec<f64>, BenchError> {
+/// Writes the input of the compiler.
+fn write_source(lab: &Lab) -> Result<(), BenchError> {
     let function = |at| {
         format!(
             "int f{at}(int *a, int n) {{ int s = {at}; while (n--) s += a[n] * s % {}; return s; }}\n",
@@ -119,24 +130,42 @@ async fn item_costs(lab: &Lab) -> Result<Vec<f64>, BenchError> {
         lab.file("source.c"),
         (0..150).map(function).collect::<String>(),
     )
-    .map_err(BenchError::io("cannot write the source file"))?;
-    let mut costs = Vec::new();
-    for (name, item) in QUEUES {
-        let keys = json!({ "count": CALIBRATION_ITEMS, "max_parallel": 1 });
-        let items = async {
-            lab.run(name, item, &merged(on(SERVERS), &keys))
-                .await
-                .map(drop)
-        };
-        costs.push(cost_of(items).await? / f64::from(CALIBRATION_ITEMS));
+    .map_err(BenchError::io("cannot write the source file"))
+}
+
+/// The CPU seconds of one item of a queue.
+async fn item_cost(lab: &Lab, name: &str, item: &str) -> Result<f64, BenchError> {
+    let keys = json!({ "count": CALIBRATION_ITEMS, "max_parallel": 1 });
+    let keys = merged(on(SERVERS), &keys);
+    let mut least = f64::INFINITY;
+    for _ in 0..CALIBRATION_SERIES {
+        let items = async { lab.run(name, item, &keys).await.map(drop) };
+        least = least.min(cost_of(items).await?);
     }
-    Ok(costs)
+    Ok(least / f64::from(CALIBRATION_ITEMS))
+}
+
+async fn measure_costs(lab: &Lab) -> Result<Costs, BenchError> {
+    write_source(lab)?;
+    let mut items = Vec::new();
+    for (name, item) in QUEUES {
+        items.push(item_cost(lab, name, item).await?);
+    }
+    let mut clients = Vec::new();
+    for server in ALL_SERVERS {
+        let client = server.start(lab, TARGET).await?;
+        let cost = request_cost(&client).await?;
+        clients.push((client, cost));
+    }
+    correct_costs(&mut clients).await?;
+    let requests = clients.iter().map(|(_, cost)| *cost).collect();
+    Ok(Costs { items, requests })
 }
 
 /// Starts the queues. Returns the job of each, with the cost of its items.
 async fn start_queues(
     lab: &Lab,
-    costs: Vec<f64>,
+    costs: &[f64],
     group: Option<&CpuGroup>,
 ) -> Result<Vec<(String, f64)>, BenchError> {
     let mut queues = Vec::new();
@@ -150,7 +179,7 @@ async fn start_queues(
             );
         }
         let script = group.map_or_else(|| item.to_owned(), |group| group.around(item));
-        queues.push((lab.submit(name, &script, &keys).await?, cost));
+        queues.push((lab.submit(name, &script, &keys).await?, *cost));
     }
     Ok(queues)
 }
@@ -177,25 +206,20 @@ fn absorbed(seconds: &[Vec<f64>]) -> f64 {
 
 async fn measure(
     lab: &Lab,
+    costs: &Costs,
     policy: Policy,
     group: Option<&CpuGroup>,
     seed: u64,
     is_verbose: bool,
 ) -> Result<Run, BenchError> {
-    let costs = item_costs(lab).await?;
+    write_source(lab)?;
     let mut clients = Vec::new();
-    for server in [Server::Nginx, Server::Postgres, Server::Redis] {
-        let client = server.start(lab, TARGET).await?;
-        let cost = request_cost(&client).await?;
-        if is_verbose {
-            eprintln!("    {server:?}: {:.1} ms per request", 1e3 * cost);
-        }
-        clients.push((client, cost));
+    for (server, cost) in ALL_SERVERS.into_iter().zip(&costs.requests) {
+        clients.push((server.start(lab, TARGET).await?, *cost));
     }
-    correct_costs(&mut clients).await?;
     let queues = match policy {
         Policy::Alone => Vec::new(),
-        _ => start_queues(lab, costs, group).await?,
+        _ => start_queues(lab, &costs.items, group).await?,
     };
     let loads = [vec![schedule()[0]; WARM_UP], schedule()].concat();
     let origin = Instant::now();
@@ -242,8 +266,25 @@ async fn measure(
     })
 }
 
+const fn setup(policy: Policy) -> Setup {
+    Setup {
+        learns: true,
+        has_guard: matches!(policy, Policy::Guard),
+        programs: PROGRAMS,
+    }
+}
+
+/// Measures the costs in a cluster of its own, so that no run starts with knowledge of the peak.
+pub(super) async fn calibrate(exe: &Path) -> Result<Costs, BenchError> {
+    let lab = Lab::start(exe, setup(Policy::Alone), 0).await?;
+    let costs = Box::pin(measure_costs(&lab)).await;
+    lab.stop().await;
+    costs
+}
+
 pub(super) async fn run(
     exe: &Path,
+    costs: &Costs,
     policy: Policy,
     seed: u64,
     is_verbose: bool,
@@ -253,13 +294,9 @@ pub(super) async fn run(
         .allowance(0.0)
         .map(|_| CpuGroup::idle())
         .transpose()?;
-    let setup = Setup {
-        learns: true,
-        has_guard: policy == Policy::Guard,
-        programs: PROGRAMS,
-    };
-    let lab = Lab::start(exe, setup, seed).await?;
-    let run = Box::pin(measure(&lab, policy, group.as_ref(), seed, is_verbose)).await;
+    let lab = Lab::start(exe, setup(policy), seed).await?;
+    let group = group.as_ref();
+    let run = Box::pin(measure(&lab, costs, policy, group, seed, is_verbose)).await;
     lab.stop().await;
     run
 }
