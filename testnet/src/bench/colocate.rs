@@ -7,6 +7,7 @@ mod blame;
 mod clients;
 mod cpu_group;
 mod live;
+mod pacer;
 mod simulated;
 
 use std::path::{Path, PathBuf};
@@ -237,11 +238,7 @@ pub(crate) async fn run(args: &Args) -> Result<ExitCode, BenchError> {
         );
         let table = match part {
             Part::Live => {
-                let exe = exe()?;
-                let costs = live::calibrate(&exe).await?;
-                eprintln!("  CPU seconds: {costs:.4?}");
-                let run =
-                    async |policy, seed| live::run(&exe, &costs, policy, seed, args.verbose).await;
+                let run = async |policy, seed| live::run(&exe()?, policy, seed, args.verbose).await;
                 Box::pin(compare(args, name, run)).await?
             }
             Part::Simulated => {

@@ -75,15 +75,24 @@ pub(crate) fn children_cpu(pid: u32) -> Option<f64> {
     )
 }
 
+fn children(pid: u32) -> Vec<u32> {
+    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
+    let children = children.unwrap_or_default();
+    children.split_whitespace().flat_map(str::parse).collect()
+}
+
+/// The CPU time in seconds of a process and all its descendants.
+pub(crate) fn tree_cpu(pid: u32) -> f64 {
+    let running = children(pid).into_iter().map(tree_cpu);
+    running.chain(cpu(pid)).chain(children_cpu(pid)).sum()
+}
+
 /// The children of a runner that start the tasks of other users.
 pub(crate) fn spawners(runner: u32) -> Vec<u32> {
-    let children = fs::read_to_string(format!("/proc/{runner}/task/{runner}/children"));
-    let children = children.unwrap_or_default();
-    let is_spawner = |pid: &&str| {
-        fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|it| it == "task-spawner\n")
+    let is_spawner = |pid: &u32| {
+        fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "task-spawner\n")
     };
-    let spawners = children.split_whitespace().filter(is_spawner);
-    spawners.filter_map(|pid| pid.parse().ok()).collect()
+    children(runner).into_iter().filter(is_spawner).collect()
 }
 
 /// The number of times that the threads of a process have slept.

@@ -91,7 +91,8 @@ async fn measure(lab: &Lab, culprits: &[Culprit], is_verbose: bool) -> Result<Ta
     let db = Server::Postgres.start(lab, TARGET).await?;
     let rate = LOAD / request_cost(&db).await?;
     let seconds = 2 * (CALM + NOISY) * u64::from(TRIALS) * culprits.len() as u64;
-    let load = Arc::clone(&db).send(Instant::now(), vec![rate; seconds as usize], 1);
+    let rates = std::iter::repeat_n(rate, seconds as usize);
+    let load = Arc::clone(&db).send(Instant::now(), rates, 1);
     let trials = async {
         let mut table = Table::new(&[
             ("named, of 10", Unit::Count),

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -16,6 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::bench::BenchError;
+use crate::bench::procs::tree_cpu;
 use crate::bench::real::lab::{Lab, REDIS, merged, on, pause};
 use crate::bench::targets::inputs::random;
 use crate::bench::targets::live::HOST;
@@ -51,7 +53,10 @@ pub(super) enum Server {
 pub(super) struct Client {
     server: Server,
     pub(super) job: String,
+    /// The main process of the server.
+    pid: u32,
     address: SocketAddr,
+    answered: AtomicU32,
     idle: Mutex<Vec<Connection>>,
     slots: Semaphore,
 }
@@ -71,6 +76,17 @@ async fn address_of(lab: &Lab, name: &str) -> Result<SocketAddr, BenchError> {
 }
 
 impl Server {
+    fn pid(self, lab: &Lab) -> Result<u32, BenchError> {
+        let file = match self {
+            Self::Nginx => "nginx.pid",
+            Self::Postgres => "db/postmaster.pid",
+            Self::Redis => "redis.pid",
+        };
+        let text = std::fs::read_to_string(lab.file(file)).unwrap_or_default();
+        let pid = text.lines().next().and_then(|line| line.parse().ok());
+        pid.ok_or_else(|| BenchError::Wrong(format!("{self:?} has not written its process ID")))
+    }
+
     /// Starts the server as a service with a `p95` target, and returns a client that has sent a request.
     pub(super) async fn start(self, lab: &Lab, p95: Duration) -> Result<Arc<Client>, BenchError> {
         let target = json!({ "p95": format!("{}ms", p95.as_millis()), "by_name": true });
@@ -95,18 +111,22 @@ impl Server {
                 )
             }
             Self::Redis => {
-                let job = lab.serve("cache", REDIS, &keys).await?;
+                let job = lab
+                    .serve("cache", &format!("echo $$ >redis.pid; {REDIS}"), &keys)
+                    .await?;
                 (job, address_of(lab, "cache").await?, FILL)
             }
         };
+        pause(1).await;
         let client = Client {
             server: self,
             job,
+            pid: self.pid(lab)?,
             address,
+            answered: AtomicU32::new(0),
             idle: Mutex::default(),
             slots: Semaphore::new(MAX_CONNECTIONS),
         };
-        pause(1).await;
         let answered = client.exchange(first).await;
         answered
             .map_err(|error| BenchError::Wrong(format!("{self:?} does not answer: {error}")))?;
@@ -190,6 +210,16 @@ impl Client {
         Ok(())
     }
 
+    /// The CPU seconds that the server has used.
+    pub(super) fn server_cpu(&self) -> f64 {
+        tree_cpu(self.pid)
+    }
+
+    /// The number of requests that it has answered.
+    pub(super) fn answered(&self) -> u32 {
+        self.answered.load(Ordering::Relaxed)
+    }
+
     /// The time from `due` until the response to one request. It is infinite for a failure.
     pub(super) async fn request(&self, due: Instant) -> f64 {
         let command = match self.server {
@@ -198,7 +228,10 @@ impl Client {
             Server::Redis => "SORT list STORE sorted",
         };
         match timeout_at(due + REQUEST_TIMEOUT, self.exchange(command)).await {
-            Ok(Ok(())) => due.elapsed().as_secs_f64(),
+            Ok(Ok(())) => {
+                self.answered.fetch_add(1, Ordering::Relaxed);
+                due.elapsed().as_secs_f64()
+            }
             _ => f64::INFINITY,
         }
     }
@@ -207,12 +240,14 @@ impl Client {
     pub(super) async fn send(
         self: Arc<Self>,
         origin: Instant,
-        rates: Vec<f64>,
+        rates: impl Iterator<Item = f64>,
         seed: u64,
     ) -> Vec<Vec<f64>> {
         let mut rng = random(seed, &format!("{:?}", self.server));
         let mut requests = JoinSet::new();
-        for (second, rate) in rates.iter().enumerate() {
+        let mut latencies = Vec::new();
+        for (second, rate) in rates.enumerate() {
+            latencies.push(Vec::new());
             let mut offset = 0.0;
             loop {
                 offset -= libm::log(1.0 - rng.random::<f64>()) / rate;
@@ -225,7 +260,6 @@ impl Client {
                 requests.spawn(async move { (second, client.request(due).await) });
             }
         }
-        let mut latencies = vec![Vec::new(); rates.len()];
         for (second, latency) in requests.join_all().await {
             latencies[second].push(latency);
         }

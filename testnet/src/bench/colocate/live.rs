@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::clients::{Client, SERVERS, Server};
 use super::cpu_group::CpuGroup;
-use super::{BenchError, PEAK, PERIOD, Period, Policy, Run, STEP_PERIODS, schedule, share};
+use super::pacer::Pacer;
+use super::{BenchError, PERIOD, Period, Policy, Run, STEP_PERIODS, schedule, share};
 use crate::bench::real::lab::{Lab, Setup, merged, on};
 
 const PROGRAMS: &[&str] = &[
@@ -31,26 +32,16 @@ const QUEUES: [(&str, &str); 3] = [
     ("compress", "head -c 1000000 sample | xz >/dev/null"),
     (
         "write",
-        "dd if=/dev/zero of=out.$STARLING_TASK bs=1M count=64 conv=fsync 2>/dev/null; rm out.$STARLING_TASK",
+        "dd if=/dev/zero of=out.$STARLING_TASK bs=1M count=64 conv=fsync 2>/dev/null && rm out.$STARLING_TASK",
     ),
 ];
 const QUEUE_LENGTH: u32 = 20_000;
-/// The items of each queue and the requests to each server from which their costs are measured.
-const CALIBRATION_ITEMS: u32 = 6;
+/// The file to which each completed item appends its CPU times.
+const WORK_FILE: &str = "times";
+/// The requests to each server from which their cost is first estimated.
 const CALIBRATION_REQUESTS: u32 = 400;
-/// The cheapest of this many series of items counts. The first use of memory and files is much more expensive.
-const CALIBRATION_SERIES: u32 = 3;
-const ALL_SERVERS: [Server; 3] = [Server::Nginx, Server::Postgres, Server::Redis];
 /// The periods at the lowest load before the first that is judged.
 const WARM_UP: usize = 2;
-
-/// The CPU seconds of one item of each queue, and of one request to each server. All runs use the same, so that they
-/// get the same load and their work is comparable.
-#[derive(Debug)]
-pub(super) struct Costs {
-    items: Vec<f64>,
-    requests: Vec<f64>,
-}
 
 /// The seconds for which the servers' core has been busy, and has existed.
 fn core_times() -> Result<(f64, f64), BenchError> {
@@ -68,26 +59,17 @@ fn core_times() -> Result<(f64, f64), BenchError> {
     Ok((busy / 100.0, (busy + idle + waiting) / 100.0))
 }
 
-/// The CPU seconds that some work costs on the idle servers' core.
-async fn cost_of(work: impl Future<Output = Result<(), BenchError>>) -> Result<f64, BenchError> {
-    let (before, _) = core_times()?;
-    work.await?;
-    Ok(core_times()?.0 - before)
-}
-
-/// The CPU seconds of one request.
+/// The CPU seconds of one request on the idle servers' core.
 pub(super) async fn request_cost(client: &Client) -> Result<f64, BenchError> {
-    let requests = async {
-        for _ in 0..CALIBRATION_REQUESTS {
-            if client.request(Instant::now()).await.is_infinite() {
-                return Err(BenchError::Wrong(
-                    "a request to an idle server failed".to_owned(),
-                ));
-            }
+    let (before, _) = core_times()?;
+    for _ in 0..CALIBRATION_REQUESTS {
+        if client.request(Instant::now()).await.is_infinite() {
+            return Err(BenchError::Wrong(
+                "a request to an idle server failed".to_owned(),
+            ));
         }
-        Ok(())
-    };
-    Ok(cost_of(requests).await? / f64::from(CALIBRATION_REQUESTS))
+    }
+    Ok((core_times()?.0 - before) / f64::from(CALIBRATION_REQUESTS))
 }
 
 /// Sends each server an equal part of the load of each period. Returns the latencies by server and second.
@@ -98,27 +80,14 @@ async fn send_all(
     seed: u64,
 ) -> Vec<Vec<Vec<f64>>> {
     let senders = clients.iter().map(|(client, cost)| {
-        let rate = |load: &f64| [load / clients.len() as f64 / cost; PERIOD as usize];
-        Arc::clone(client).send(origin, loads.iter().flat_map(rate).collect(), seed)
+        let mut pacer = Pacer::new(client, *cost);
+        let seconds = loads.iter().flat_map(|load| [*load; PERIOD as usize]);
+        let rates = seconds.map(move |load| pacer.rate(load / clients.len() as f64));
+        Arc::clone(client).send(origin, rates, seed)
     });
     join_all(senders).await
 }
 
-/// Scales the costs until the peak load uses its part of the core. Requests that overlap cost more than single ones.
-async fn correct_costs(clients: &mut [(Arc<Client>, f64)]) -> Result<(), BenchError> {
-    // The first attempt may saturate the core, which hides a part of the error.
-    for seed in 0..2 {
-        let (busy_before, total_before) = core_times()?;
-        send_all(clients, Instant::now(), &[PEAK], seed).await;
-        let (busy, total) = core_times()?;
-        for (_, cost) in &mut *clients {
-            *cost *= (busy - busy_before) / (total - total_before) / PEAK;
-        }
-    }
-    Ok(())
-}
-
-/// Writes the input of the compiler.
 fn write_source(lab: &Lab) -> Result<(), BenchError> {
     let function = |at| {
         format!(
@@ -133,43 +102,9 @@ fn write_source(lab: &Lab) -> Result<(), BenchError> {
     .map_err(BenchError::io("cannot write the source file"))
 }
 
-/// The CPU seconds of one item of a queue.
-async fn item_cost(lab: &Lab, name: &str, item: &str) -> Result<f64, BenchError> {
-    let keys = json!({ "count": CALIBRATION_ITEMS, "max_parallel": 1 });
-    let keys = merged(on(SERVERS), &keys);
-    let mut least = f64::INFINITY;
-    for _ in 0..CALIBRATION_SERIES {
-        let items = async { lab.run(name, item, &keys).await.map(drop) };
-        least = least.min(cost_of(items).await?);
-    }
-    Ok(least / f64::from(CALIBRATION_ITEMS))
-}
-
-async fn measure_costs(lab: &Lab) -> Result<Costs, BenchError> {
+async fn start_queues(lab: &Lab, group: Option<&CpuGroup>) -> Result<(), BenchError> {
     write_source(lab)?;
-    let mut items = Vec::new();
     for (name, item) in QUEUES {
-        items.push(item_cost(lab, name, item).await?);
-    }
-    let mut clients = Vec::new();
-    for server in ALL_SERVERS {
-        let client = server.start(lab, TARGET).await?;
-        let cost = request_cost(&client).await?;
-        clients.push((client, cost));
-    }
-    correct_costs(&mut clients).await?;
-    let requests = clients.iter().map(|(_, cost)| *cost).collect();
-    Ok(Costs { items, requests })
-}
-
-/// Starts the queues. Returns the job of each, with the cost of its items.
-async fn start_queues(
-    lab: &Lab,
-    costs: &[f64],
-    group: Option<&CpuGroup>,
-) -> Result<Vec<(String, f64)>, BenchError> {
-    let mut queues = Vec::new();
-    for ((name, item), cost) in QUEUES.into_iter().zip(costs) {
         let mut keys = merged(on(SERVERS), &json!({ "count": QUEUE_LENGTH }));
         if group.is_some() {
             // The group limits them, so they must not wait for reservations too.
@@ -178,19 +113,21 @@ async fn start_queues(
                 &json!({ "priority": "best-effort", "request": { "cpu": 0.001 }, "max_parallel": 3 }),
             );
         }
-        let script = group.map_or_else(|| item.to_owned(), |group| group.around(item));
-        queues.push((lab.submit(name, &script, &keys).await?, *cost));
+        let item = format!("{item} && times >>{WORK_FILE}");
+        let script = group.map_or_else(|| item.clone(), |group| group.around(&item));
+        lab.submit(name, &script, &keys).await?;
     }
-    Ok(queues)
+    Ok(())
 }
 
-/// The CPU seconds of the items that have succeeded.
-async fn work_done(lab: &Lab, queues: &[(String, f64)]) -> Result<f64, BenchError> {
-    let mut seconds = 0.0;
-    for (job, cost) in queues {
-        seconds += cost * f64::from(lab.client().job_summary(job).await?.succeeded);
-    }
-    Ok(seconds)
+/// The CPU seconds of the items that have succeeded. The shell prints them as `0m1.25s`.
+fn work_done(lab: &Lab) -> f64 {
+    let seconds = |time: &str| {
+        let (minutes, seconds) = time.strip_suffix('s')?.split_once('m')?;
+        Some(60.0 * minutes.parse::<f64>().ok()? + seconds.parse::<f64>().ok()?)
+    };
+    let times = fs::read_to_string(lab.file(WORK_FILE)).unwrap_or_default();
+    times.split_whitespace().filter_map(seconds).sum()
 }
 
 fn slow_share<'a>(latencies: impl IntoIterator<Item = &'a Vec<f64>>) -> f64 {
@@ -206,21 +143,23 @@ fn absorbed(seconds: &[Vec<f64>]) -> f64 {
 
 async fn measure(
     lab: &Lab,
-    costs: &Costs,
     policy: Policy,
     group: Option<&CpuGroup>,
     seed: u64,
     is_verbose: bool,
 ) -> Result<Run, BenchError> {
-    write_source(lab)?;
     let mut clients = Vec::new();
-    for (server, cost) in ALL_SERVERS.into_iter().zip(&costs.requests) {
-        clients.push((server.start(lab, TARGET).await?, *cost));
+    for server in [Server::Nginx, Server::Postgres, Server::Redis] {
+        let client = server.start(lab, TARGET).await?;
+        let cost = request_cost(&client).await?;
+        if is_verbose {
+            eprintln!("    {server:?}: {:.1} ms per request", 1e3 * cost);
+        }
+        clients.push((client, cost));
     }
-    let queues = match policy {
-        Policy::Alone => Vec::new(),
-        _ => start_queues(lab, &costs.items, group).await?,
-    };
+    if policy != Policy::Alone {
+        start_queues(lab, group).await?;
+    }
     let loads = [vec![schedule()[0]; WARM_UP], schedule()].concat();
     let origin = Instant::now();
     let observe = async {
@@ -230,7 +169,7 @@ async fn measure(
                 group.allow(cores)?;
             }
             sleep_until(origin + at * Duration::from_secs(PERIOD.into())).await;
-            readings.push((core_times()?, work_done(lab, &queues).await?));
+            readings.push((core_times()?, work_done(lab)));
             if is_verbose {
                 let tasks = lab.client().job_performance(&clients[1].0.job).await?.tasks;
                 let notes = tasks.iter().flat_map(|task| &task.guard);
@@ -266,25 +205,8 @@ async fn measure(
     })
 }
 
-const fn setup(policy: Policy) -> Setup {
-    Setup {
-        learns: true,
-        has_guard: matches!(policy, Policy::Guard),
-        programs: PROGRAMS,
-    }
-}
-
-/// Measures the costs in a cluster of its own, so that no run starts with knowledge of the peak.
-pub(super) async fn calibrate(exe: &Path) -> Result<Costs, BenchError> {
-    let lab = Lab::start(exe, setup(Policy::Alone), 0).await?;
-    let costs = Box::pin(measure_costs(&lab)).await;
-    lab.stop().await;
-    costs
-}
-
 pub(super) async fn run(
     exe: &Path,
-    costs: &Costs,
     policy: Policy,
     seed: u64,
     is_verbose: bool,
@@ -294,9 +216,13 @@ pub(super) async fn run(
         .allowance(0.0)
         .map(|_| CpuGroup::idle())
         .transpose()?;
-    let lab = Lab::start(exe, setup(policy), seed).await?;
-    let group = group.as_ref();
-    let run = Box::pin(measure(&lab, costs, policy, group, seed, is_verbose)).await;
+    let setup = Setup {
+        learns: true,
+        has_guard: policy == Policy::Guard,
+        programs: PROGRAMS,
+    };
+    let lab = Lab::start(exe, setup, seed).await?;
+    let run = Box::pin(measure(&lab, policy, group.as_ref(), seed, is_verbose)).await;
     lab.stop().await;
     run
 }
