@@ -66,6 +66,9 @@ struct Evidence {
 pub(super) struct Probes {
     /// The suspects of the current round that were frozen in vain.
     tried: Vec<Suspects>,
+    /// The suspects that have got a second freeze in this round, and those whose second freeze is next.
+    repeated: Vec<Suspects>,
+    again: Option<Suspects>,
     evidence: SortedMap<Suspects, Evidence>,
 }
 
@@ -83,8 +86,12 @@ impl Probes {
     ) -> Option<Suspects> {
         let is_harmless = |class| tolerance.covers(class);
         let present = classes(neighbours);
-        self.tried
-            .retain(|tried| tried.iter().all(|class| present.contains(class)));
+        let are_present = |group: &Suspects| group.iter().all(|class| present.contains(class));
+        self.tried.retain(are_present);
+        self.repeated.retain(are_present);
+        if let Some(again) = self.again.take().filter(are_present) {
+            return Some(again);
+        }
         let mut active = neighbours.to_vec();
         active.retain(Neighbour::is_active);
         let mut likely = active.clone();
@@ -127,6 +134,7 @@ impl Probes {
 
     pub(super) fn begin_round(&mut self) {
         self.tried.clear();
+        self.repeated.clear();
     }
 
     pub(super) fn note_frozen(&mut self, suspects: &Suspects, symptoms: Symptoms) {
@@ -153,6 +161,15 @@ impl Probes {
         let slowdown = slowdown(*frozen, *thawed);
         *self = Self::default();
         Some(slowdown)
+    }
+
+    /// Gives writers whose freeze has helped one more, because they may write slowly for a long time.
+    pub(super) fn note_no_relapse(&mut self, writers: Suspects) {
+        if self.repeated.contains(&writers) {
+            return self.note_in_vain(writers);
+        }
+        self.repeated.push(writers.clone());
+        self.again = Some(writers);
     }
 
     pub(super) fn note_in_vain(&mut self, suspects: Suspects) {

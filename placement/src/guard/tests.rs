@@ -393,6 +393,19 @@ fn a_writer_is_found_although_the_service_recovers_between_its_bursts() {
     }
 }
 
+#[test]
+fn a_writer_whose_freeze_has_helped_is_the_first_suspect_after_a_late_relapse() {
+    let is_noisy = |[writer, _]: [Option<Restraint>; 2]| (0.6 * activity(writer).floor(), 0.0);
+    let mut host = Host::new(1, is_noisy);
+    host.run(3);
+    assert_eq!(host.step_of(WRITER), Some(Step::Frozen));
+    host.truth = |_| (0.0, 0.0);
+    host.run(22);
+    host.truth = is_noisy;
+    host.run(15);
+    assert_eq!((host.blamed(), host.freezes()), (vec![WRITER], 2));
+}
+
 /// Only one of the statements of a transaction waits for the disk.
 #[test]
 fn a_writer_is_found_although_its_bursts_delay_only_some_requests() {

@@ -117,7 +117,10 @@ impl Watch {
         }
         match trial.kind {
             TrialKind::Thaw if trial.age == lag + trial.relapse_periods() => {
-                self.probes.note_in_vain(trial.suspects);
+                match trial.has_writer {
+                    true => self.probes.note_no_relapse(trial.suspects),
+                    false => self.probes.note_in_vain(trial.suspects),
+                }
             }
             TrialKind::Weight if is_over => return blame_for_waits(&trial),
             TrialKind::Probe | TrialKind::Relief if is_over && trial.needs_more_time() => {
