@@ -7,7 +7,13 @@ use starling_sorted::SortedMap;
 use starling_wire::NodeId;
 
 use super::Placer;
-use crate::job::{Job, TaskState};
+use crate::job::{Job, Task, TaskState};
+
+/// The node that has a task's data. A task that has never run still names the last node that refused it.
+fn node_with_data(task: &Task) -> Option<NodeId> {
+    let has_run = task.started.is_some() || task.attempts > 0 || task.moves > 0;
+    task.node.filter(|_| has_run || task.state.is_placed())
+}
 
 impl Placer<'_> {
     /// The nodes with unused data for the next task of a job: its last node, or else those that tasks of
@@ -22,7 +28,7 @@ impl Placer<'_> {
             .queue
             .get(&job.queue_key())
             .and_then(|it| it.tasks().next());
-        if let Some(node) = next.and_then(|index| job.task(index)?.node) {
+        if let Some(node) = next.and_then(|index| node_with_data(job.task(index)?)) {
             return vec![node];
         }
         let previous = job.spec.replaces.filter(|_| job.is_updating());
@@ -33,7 +39,7 @@ impl Placer<'_> {
                 *unused.entry(node).or_default() += 1;
             }
         }
-        for node in job.tasks.iter().filter_map(|task| task.node) {
+        for node in job.tasks.iter().filter_map(node_with_data) {
             unused.entry(node).and_modify(|n| *n = n.saturating_sub(1));
         }
         unused.retain(|_, count| *count > 0);
