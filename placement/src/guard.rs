@@ -61,6 +61,8 @@ pub struct Neighbour {
     pub cores: Option<f64>,
     /// The bytes per second that they read from disks or wrote to them.
     pub disk: f64,
+    /// The cores of the last period alone. The guard adds its memory of earlier periods to the other fields.
+    latest_cores: f64,
 }
 
 impl Neighbour {
@@ -148,6 +150,7 @@ impl Guard {
     fn remember(&mut self, neighbours: &[Neighbour]) {
         let before = std::mem::take(&mut self.neighbours);
         for mut neighbour in neighbours.iter().copied() {
+            neighbour.latest_cores = neighbour.assumed_cores();
             if let Some(last) = before.get(&neighbour.class) {
                 let faded = last.cores.map_or(0.0, |cores| ACTIVITY_MEMORY * cores);
                 neighbour.cores = neighbour.cores.map(|cores| cores.max(faded));

@@ -47,8 +47,9 @@ struct Stall {
     present: SortedSet<ClassId>,
 }
 
+/// A long time with limits on some writers, and the wait for a relapse after it.
 #[derive(Clone, Debug)]
-struct Trial {
+struct LimitTrial {
     /// The suspects, and their limits in the first phase.
     limits: SortedMap<ClassId, Restraint>,
     /// The periods from the first to the last of the stalls that led to the trial.
@@ -65,7 +66,7 @@ struct Trial {
     stalled_periods: u32,
 }
 
-impl Trial {
+impl LimitTrial {
     /// The limits last twice as long as the wait for a relapse, so that random stalls seldom pass for a proof.
     const fn release_age(&self) -> u32 {
         DRAIN_PERIODS + 4 * self.span
@@ -92,7 +93,7 @@ pub(super) struct Bursts {
     stalls: VecDeque<Stall>,
     /// The periods for which the last stall may still continue.
     stall_continues: u32,
-    trial: Option<Trial>,
+    trial: Option<LimitTrial>,
     /// The periods until the next trial may begin, and the length of that pause.
     pause: u32,
     last_pause: u32,
@@ -167,7 +168,7 @@ impl Bursts {
             restraint.is_trial = true;
             (writer.class, restraint)
         });
-        self.trial = Some(Trial {
+        self.trial = Some(LimitTrial {
             limits: limits.collect(),
             span: first.age - self.stalls[0].age,
             age: 0,

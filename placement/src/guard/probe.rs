@@ -81,7 +81,7 @@ impl Probes {
     pub(super) fn next(
         &mut self,
         neighbours: &[Neighbour],
-        is_stalled: bool,
+        lacks_cpu: bool,
         tolerance: &Tolerance,
     ) -> Option<Suspects> {
         let is_harmless = |class| tolerance.covers(class);
@@ -100,7 +100,7 @@ impl Probes {
         }
         let (heavy, others): (Vec<_>, Vec<_>) =
             likely.into_iter().partition(Neighbour::is_heavy_writer);
-        let computing = is_stalled.then(|| classes(most_active(&others, Neighbour::assumed_cores)));
+        let computing = lacks_cpu.then(|| classes(most_active(&others, Neighbour::assumed_cores)));
         let writers = classes(active.iter().filter(|neighbour| neighbour.uses_disks()));
         let all = classes(&active);
         active.order_by(|a, b| {

@@ -12,8 +12,8 @@ const CLEARLY_LATE_SHARE: f64 = 0.3;
 const MIN_LATE: f64 = 2.0;
 /// The standard deviations from which an excess of late requests is significant.
 const SIGNIFICANT_SIGMAS: f64 = 3.0;
-/// A service is stalled if it waits for a CPU for this part of its CPU time.
-const STALLED: f64 = 0.25;
+/// A service lacks CPU if it waits for one for this part of its CPU time.
+const LONG_WAIT: f64 = 0.25;
 /// The factor by which a service is faster while it works off a queue.
 const CATCHING_UP: f64 = 2.0;
 /// A service that uses fewer cores has too little work to be judged by its waits.
@@ -110,8 +110,8 @@ impl Symptoms {
         self.cores() > MIN_USE
     }
 
-    pub(super) fn is_stalled(&self) -> bool {
-        self.has_work() && self.wait_share() >= STALLED
+    pub(super) fn lacks_cpu(&self) -> bool {
+        self.has_work() && self.wait_share() >= LONG_WAIT
     }
 
     /// Whether requests were answered, and at most half as many were late as `before`.

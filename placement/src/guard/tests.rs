@@ -18,7 +18,8 @@ struct Host {
     has_compiler: bool,
     /// The class that the cluster knows to slow the service.
     known: Option<ClassId>,
-    /// The bytes per second that the compiler writes.
+    /// The cores that the compiler gets, and the bytes per second that it writes.
+    compiler_cores: f64,
     compiler_disk: f64,
     /// The share of late requests and the wait for a CPU, given the restraints of the writer and the compiler.
     truth: fn([Option<Restraint>; 2]) -> (f64, f64),
@@ -47,6 +48,7 @@ impl Host {
             has_writer: true,
             has_compiler: true,
             known: None,
+            compiler_cores: 1.0,
             compiler_disk: 1e6,
             truth,
             unreported: Symptoms::default(),
@@ -90,11 +92,12 @@ impl Host {
                 tasks: 1,
                 cores: Some(cores * activity(self.restraint(class))),
                 disk: disk * activity(self.restraint(class)),
+                ..Neighbour::default()
             };
             let neighbours = [
                 self.has_writer.then(|| neighbour(WRITER, 0.04, 80e6)),
                 self.has_compiler
-                    .then(|| neighbour(COMPILER, 1.0, self.compiler_disk)),
+                    .then(|| neighbour(COMPILER, self.compiler_cores, self.compiler_disk)),
                 Some(neighbour(SLEEPER, 0.0, 0.0)),
             ];
             let neighbours: Vec<Neighbour> = neighbours.into_iter().flatten().collect();
@@ -455,6 +458,32 @@ fn a_writer_is_seldom_blamed_or_limited_for_the_random_stalls_of_a_service() {
     }
     assert!(blamed <= 600 / 40, "{blamed} of 600");
     assert!(limited <= 600 * 600 / 5, "{limited}");
+}
+
+/// In their bursts, the services of a full machine wait for each other, and leave little to the lowest weight.
+#[test]
+fn a_class_that_gets_only_idle_cpu_is_not_taken_for_the_cause_of_waits() {
+    let mut blamed = 0;
+    for seed in 0..40 {
+        let mut host = Host::new(seed, |_| (0.0, 0.0));
+        (host.has_writer, host.compiler_disk) = (false, 0.0);
+        for _ in 0..150 {
+            let is_burst = host.rng.random_bool(0.3);
+            host.compiler_cores = if is_burst { 0.1 } else { 0.3 };
+            host.truth = match is_burst {
+                true => |_| (0.6, 2.0),
+                false => |_| (0.0, 1.0),
+            };
+            host.run(4);
+        }
+        blamed += host.blamed().len();
+    }
+    assert_eq!(blamed, 0);
+
+    let mut host = Host::new(1, |_| (0.6, 2.0));
+    (host.has_writer, host.compiler_cores, host.compiler_disk) = (false, 0.1, 0.0);
+    host.run(60);
+    assert_eq!(host.freezes(), 0);
 }
 
 #[test]

@@ -195,7 +195,7 @@ impl Watch {
         if !symptoms.is_late() {
             self.suspend_limits(symptoms);
         }
-        if !symptoms.is_late() && !symptoms.is_stalled() {
+        if !symptoms.is_late() && !symptoms.lacks_cpu() {
             self.note_waits(neighbours, period);
             self.relax();
             return Vec::new();
@@ -252,7 +252,7 @@ impl Watch {
     fn window(&self) -> Option<Symptoms> {
         let mut sum = Symptoms::default();
         for (count, period) in self.recent.iter().enumerate() {
-            let has_enough = sum.requests >= ENOUGH_REQUESTS || sum.is_stalled();
+            let has_enough = sum.requests >= ENOUGH_REQUESTS || sum.lacks_cpu();
             if count >= MIN_WINDOW && has_enough {
                 break;
             }
@@ -287,7 +287,7 @@ impl Watch {
             new.iter()
                 .map(|neighbour| (neighbour.class, Restrained::default())),
         );
-        if !symptoms.is_stalled() || !new.iter().any(|neighbour| neighbour.is_active()) {
+        if !symptoms.lacks_cpu() || !new.iter().any(|neighbour| neighbour.is_active()) {
             return false;
         }
         let busy = new
@@ -302,7 +302,7 @@ impl Watch {
     }
 
     fn note_waits(&mut self, neighbours: &[Neighbour], period: Symptoms) {
-        let is_well = period.has_work() && !period.is_stalled();
+        let is_well = period.has_work() && !period.lacks_cpu();
         self.without_waits.note(neighbours, |neighbour| {
             is_well && is_busy(neighbour) && !self.held.contains_key(&neighbour.class)
         });
@@ -318,7 +318,7 @@ impl Watch {
 
     fn next_suspects(&mut self, neighbours: &[Neighbour], symptoms: Symptoms) -> Option<Suspects> {
         self.probes
-            .next(neighbours, symptoms.is_stalled(), &self.without_delays)
+            .next(neighbours, symptoms.lacks_cpu(), &self.without_delays)
     }
 
     /// Takes the next step against the noisy classes, or looks for them. Returns the classes to freeze.
@@ -364,6 +364,8 @@ impl Watch {
         } else if !culprits.is_empty() {
             let classes = culprits.iter().map(|culprit| culprit.class);
             (TrialKind::Relief, classes.collect())
+        } else if !may_explain(neighbours, symptoms) {
+            return None;
         } else if let Some(suspects) = self.next_suspects(neighbours, symptoms) {
             (TrialKind::Probe, suspects)
         } else {
@@ -481,6 +483,15 @@ impl Watch {
 fn active_classes(neighbours: &[Neighbour]) -> impl Iterator<Item = ClassId> {
     let active = neighbours.iter().filter(|neighbour| neighbour.is_active());
     active.map(|neighbour| neighbour.class)
+}
+
+/// Whether these neighbours may be the cause of the symptoms. A service that waits for a CPU while they get almost
+/// none waits for other services, or for its own threads.
+fn may_explain(neighbours: &[Neighbour], symptoms: Symptoms) -> bool {
+    let cores = neighbours.iter().map(|neighbour| neighbour.latest_cores);
+    !symptoms.lacks_cpu()
+        || cores.sum::<f64>() >= BUSY_CORES
+        || neighbours.iter().any(Neighbour::uses_disks)
 }
 
 fn is_busy(neighbour: &Neighbour) -> bool {
