@@ -40,17 +40,39 @@ pub(super) struct Scaler {
     /// Since when hosts have refused growth, and since when no task has been measured.
     refused_since: Option<Time>,
     silent_since: Option<Time>,
-    /// Whether the target was missed in the last period, and when it was last missed.
-    is_missed: bool,
-    missed_at: Option<Time>,
-    /// Whether that miss began less than a minute after an earlier one.
-    is_intermittent: bool,
+    misses: Misses,
     next_move: Time,
     moves: u32,
     next_replication: Time,
     next_learning: Time,
     /// The request rate and the total size at the last recorded decision.
     logged: (f64, u32),
+}
+
+/// The latest miss of a target.
+#[derive(Debug, Default)]
+struct Misses {
+    /// Whether the target was missed in the last period, and when it was last missed.
+    is_ongoing: bool,
+    last_at: Option<Time>,
+    /// Whether that miss began less than a minute after an earlier one.
+    is_intermittent: bool,
+}
+
+impl Misses {
+    fn is_recent(&self, now: Time) -> bool {
+        self.last_at.is_some_and(|at| now < at + MINUTE)
+    }
+
+    fn note_period(&mut self, is_missed: bool, now: Time) {
+        if is_missed && !self.is_ongoing {
+            self.is_intermittent = self.is_recent(now);
+        }
+        self.is_ongoing = is_missed;
+        if is_missed {
+            self.last_at = Some(now);
+        }
+    }
 }
 
 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // Casts from floats saturate.
@@ -91,9 +113,7 @@ impl Scaler {
             settled: None,
             refused_since: None,
             silent_since: None,
-            is_missed: false,
-            missed_at: None,
-            is_intermittent: false,
+            misses: Misses::default(),
             next_move: now + MINUTE,
             moves: 0,
             next_replication: now,
@@ -118,21 +138,6 @@ impl Scaler {
             now < *until && peak >= SIMILAR_LOAD * load && !self.controller.is_futile()
         });
         settled.map_or(0, |(count, ..)| count)
-    }
-
-    fn has_missed_lately(&self, now: Time) -> bool {
-        self.missed_at.is_some_and(|at| now < at + MINUTE)
-    }
-
-    fn note_miss(&mut self, now: Time) {
-        let is_missed = self.controller.missed_for() > Some(0.0);
-        if is_missed && !self.is_missed {
-            self.is_intermittent = self.has_missed_lately(now);
-        }
-        self.is_missed = is_missed;
-        if is_missed {
-            self.missed_at = Some(now);
-        }
     }
 
     /// The state of the target. `obstacle` is the reason why capacity is missing, if any is.
@@ -318,8 +323,9 @@ impl Supervision {
         ctx: &mut Ctx<'_>,
     ) {
         let goal = scaler.controller.goal();
-        scaler.note_miss(ctx.now);
-        let has_missed = scaler.has_missed_lately(ctx.now);
+        let is_missed = scaler.controller.missed_for() > Some(0.0);
+        scaler.misses.note_period(is_missed, ctx.now);
+        let has_missed = scaler.misses.is_recent(ctx.now);
         let state = match (scaler.state(obstacle, ctx.now), self.record.state()) {
             // A service that stalls every half minute has good windows between the stalls.
             ((TargetState::Met, _), before @ (TargetState::NotMet, Some(Shortfall::Slow)))
@@ -328,7 +334,7 @@ impl Supervision {
                 before
             }
             ((TargetState::Met, _), _)
-                if has_missed && scaler.is_intermittent && self.record.is_missing() =>
+                if has_missed && scaler.misses.is_intermittent && self.record.is_missing() =>
             {
                 (TargetState::Adjusting, None)
             }
