@@ -8,7 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use starling_replace::{Durability, replace};
 use starling_sorted::{SortedMap, SortedSet};
-use starling_spec::Epoch;
+use starling_spec::{Epoch, Outcome};
 use starling_types::{Digest, JobId, TaskId, Time, codec};
 
 use crate::pack::file_names;
@@ -36,6 +36,9 @@ pub struct Results {
     /// Whether the task ran on another node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_copy: bool,
+    /// Whether the attempt did not succeed, so that its files may be incomplete.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
     /// If no file matched, the first files that the directory had.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unmatched: Vec<String>,
@@ -175,6 +178,7 @@ impl ResultStore {
             at,
             kept: Ok(content),
             is_copy: true,
+            has_failed: false,
             unmatched: Vec::new(),
         };
         self.put(task, results)
@@ -185,10 +189,16 @@ impl ResultStore {
     pub fn collect(
         &self,
         (task, epoch): (TaskId, Epoch),
+        outcome: &Outcome,
         directory: &Path,
         patterns: &[String],
         at: Time,
     ) -> Result<(), String> {
+        let is_interrupted = *outcome == Outcome::Stopped || !outcome.is_final();
+        if is_interrupted && self.get(task).is_some_and(|known| !known.has_failed) {
+            // After a partition, an owner may start a task again before it learns of its success.
+            return Ok(());
+        }
         let patterns: Vec<Pattern> = patterns.iter().map(|text| Pattern::new(text)).collect();
         let packed = pack_matching(directory, &patterns).map_err(|error| error.to_string());
         let is_empty = packed.as_ref().is_ok_and(Packed::is_empty_directory);
@@ -198,6 +208,7 @@ impl ResultStore {
             at,
             kept: kept.clone(),
             is_copy: false,
+            has_failed: *outcome != Outcome::Exited(0),
             unmatched: if is_empty {
                 first_files(directory)
             } else {
@@ -260,6 +271,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_stopped_duplicate_does_not_replace_the_files_of_a_success() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        let store = Store::open(&at("store"), 1_000).unwrap();
+        let kept = ResultStore::open(&at("results"), &store).unwrap();
+        fs::create_dir(at("task")).unwrap();
+        let task = TaskId {
+            job: JobId(9),
+            index: 0,
+        };
+        let end = |epoch, outcome| {
+            let all = ["*".to_owned()];
+            kept.collect((task, epoch), &outcome, &at("task"), &all, Time::ZERO)
+                .unwrap();
+            let results = kept.get(task).unwrap();
+            (results.epoch, results.has_failed)
+        };
+        assert_eq!(end(1, Outcome::Exited(1)), (1, true));
+        assert_eq!(end(2, Outcome::Stopped), (2, true));
+        assert_eq!(end(3, Outcome::Exited(0)), (3, false));
+        assert_eq!(end(4, Outcome::Stopped), (3, false));
+        assert_eq!(end(5, Outcome::Evicted), (3, false));
+    }
+
+    #[test]
     fn copies_and_then_old_results_are_evicted_and_all_expire() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
@@ -269,7 +305,8 @@ mod tests {
         fs::write(at("task/out"), [1; 10]).unwrap();
         let (job, time) = (JobId(9), |second: u32| Time(u64::from(second) * 1_000_000));
         let task = |index| (TaskId { job, index }, 1);
-        let own = |index| kept.collect(task(index), &at("task"), &["*".into()], time(index));
+        let (success, all) = (Outcome::Exited(0), ["*".to_owned()]);
+        let own = |index| kept.collect(task(index), &success, &at("task"), &all, time(index));
         let copy = |index| kept.add_copy(task(index), (Digest([1; 32]), 10), time(index));
         let left = |kept: &ResultStore| {
             let all = kept.range(job, 0, 8).into_iter();

@@ -8,7 +8,7 @@ use starling_api::{ApiError, ResultsView, TaskResults, TaskView, codes};
 use starling_content::{Part, Results};
 use starling_peer::{ask, call};
 use starling_sorted::Order as _;
-use starling_wire::{Digest, Epoch, JobId, NodeId, TaskId};
+use starling_wire::{Digest, Epoch, JobId, NodeId, Outcome, TaskId};
 use tokio::time::timeout;
 
 use super::{Contents, FetchError, Label};
@@ -23,11 +23,17 @@ const MAX_ASKED: usize = 16;
 
 impl Contents {
     /// Stores the matching files from the directory of a task that has exited.
-    pub async fn collect(&self, key: (TaskId, Epoch), dir: PathBuf, patterns: &[String]) {
-        let (contents, patterns) = (self.clone(), patterns.to_vec());
+    pub async fn collect(
+        &self,
+        key: (TaskId, Epoch),
+        outcome: &Outcome,
+        dir: PathBuf,
+        patterns: &[String],
+    ) {
+        let (contents, outcome, patterns) = (self.clone(), outcome.clone(), patterns.to_vec());
         let collected = starling_spawn::spawn_blocking(move || {
             let (results, now) = (&contents.shared.results, contents.shared.clock.now());
-            results.collect(key, &dir, &patterns, now)
+            results.collect(key, &outcome, &dir, &patterns, now)
         });
         if let Ok(Err(problem)) = collected.await {
             tracing::warn!(task = %key.0, "cannot store the task's output files: {problem}");

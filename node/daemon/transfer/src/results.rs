@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use starling_api::{TaskResults, TaskView};
+use starling_api::{TaskResults, TaskState, TaskView};
 use starling_content::{CHUNK, MAX_LIST, Part, ResultStore, Results, pack_files};
 use starling_peer::content::{ContentRequest, READ_TIMEOUT};
 use starling_peer::{PeerRequest, ask, open};
@@ -104,6 +104,10 @@ impl<'a> Page<'a> {
             if results.epoch != self.tasks[at].epoch && (host != node || results.is_copy) {
                 continue;
             }
+            // After a partition, the task may have the epoch of a duplicate that was stopped.
+            if results.has_failed && self.tasks[at].state == TaskState::Succeeded {
+                continue;
+            }
             // If no file matched, only the host knows which files there were.
             if !results.is_copy || results.kept.as_ref().ok().map(|it| it.0) != *EMPTY {
                 self.open.remove(&index);
@@ -148,5 +152,72 @@ pub(crate) async fn read_part(net: &dyn Peers, node: NodeId, part: Part) -> Opti
         if part.matches(&bytes) {
             return Some(bytes);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use starling_api::NodeRef;
+    use starling_wire::Time;
+
+    use super::*;
+
+    const HOST: NodeId = NodeId([1; 32]);
+    const OTHER: NodeId = NodeId([2; 32]);
+
+    fn task(state: TaskState, epoch: u64) -> TaskView {
+        TaskView {
+            id: String::new(),
+            index: 0,
+            state,
+            node: Some(NodeRef {
+                id: HOST.to_string(),
+                name: String::new(),
+            }),
+            address: None,
+            offered: false,
+            epoch,
+            attempts: 1,
+            moves: 0,
+            exit_code: None,
+            reason: None,
+            started_at_ms: None,
+            ended_at_ms: None,
+            health: None,
+            ready: None,
+            waits_for: None,
+            progress: None,
+            promise: None,
+        }
+    }
+
+    fn record(epoch: u64, size: u64, has_failed: bool) -> [(u32, Results); 1] {
+        let results = Results {
+            epoch,
+            at: Time::ZERO,
+            kept: Ok((Digest([1; 32]), size)),
+            is_copy: false,
+            has_failed,
+            unmatched: Vec::new(),
+        };
+        [(0, results)]
+    }
+
+    #[test]
+    fn the_files_of_a_stopped_duplicate_are_not_those_of_a_succeeded_task() {
+        let tasks = [task(TaskState::Succeeded, 2)];
+        let mut page = Page::new(&tasks);
+        page.add(OTHER, record(2, 10, true));
+        assert_eq!(page.found[0].node, None);
+        page.add(HOST, record(1, 99, false));
+        assert_eq!(page.found[0].size, 99);
+    }
+
+    #[test]
+    fn a_failed_task_has_the_files_of_its_last_attempt() {
+        let tasks = [task(TaskState::Failed, 2)];
+        let mut page = Page::new(&tasks);
+        page.add(HOST, record(2, 10, true));
+        assert_eq!(page.found[0].size, 10);
     }
 }

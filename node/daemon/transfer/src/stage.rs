@@ -226,7 +226,10 @@ impl Stage {
         let shared = Arc::clone(&self.shared);
         starling_spawn::spawn(async move {
             let directory = shared.path(key).join(TASK_DIR);
-            shared.contents.collect(key, directory, &patterns).await;
+            shared
+                .contents
+                .collect(key, &outcome, directory, &patterns)
+                .await;
             if outcome == Outcome::Exited(0) {
                 shared.contents.copy_results(key.0).await;
             }
@@ -237,16 +240,18 @@ impl Stage {
     /// Collects the output files of tasks that exited while no daemon was running. Must run before their exits are
     /// acknowledged.
     pub async fn catch_up(&self, engine: &Engine) {
-        let ended = engine.held().filter(|held| held.ended.is_some());
-        let keys: Vec<Key> = ended.map(|held| (held.task, held.epoch)).collect();
+        let ended: Vec<(Key, Outcome)> = engine
+            .held()
+            .filter_map(|held| Some(((held.task, held.epoch), held.ended?.clone())))
+            .collect();
         let contents = &self.shared.contents;
-        for key in keys {
+        for (key, outcome) in ended {
             let patterns = self.patterns(key);
             let known = contents.local_results(key.0);
             let fresh = known.is_none_or(|known| known.epoch != key.1);
             if fresh && !patterns.is_empty() {
                 let directory = self.shared.path(key).join(TASK_DIR);
-                contents.collect(key, directory, &patterns).await;
+                contents.collect(key, &outcome, directory, &patterns).await;
             }
         }
     }

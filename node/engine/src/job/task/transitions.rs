@@ -137,7 +137,10 @@ impl<'a> TaskMut<'a> {
     pub(crate) fn merge_end(&mut self, state: TaskState, end: &TaskEnd) {
         self.finish(state, end.outcome.clone().map(bounded), end.ended);
         self.task.ran = end.ran_us.map(Duration::from_micros);
-        self.task.node = end.node.or(self.task.node);
+        if end.node.is_some_and(|node| self.node != Some(node)) {
+            // The start was that of a duplicate.
+            (self.task.node, self.task.started) = (end.node, None);
+        }
         self.task.epoch = self.task.epoch.max(end.epoch);
     }
 
@@ -490,6 +493,26 @@ mod tests {
         assert!(task.begin_generation(1));
         assert_eq!((task.node, task.ended), (None, None));
         assert_eq!(*task.counts, pending().1);
+    }
+
+    #[test]
+    fn the_result_of_another_node_does_not_get_the_start_of_a_duplicate() {
+        for (node, started) in [(A, Some(Time(5))), (B, None)] {
+            let (mut task, mut counts) = pending();
+            let mut task = TaskMut::new(&mut task, &mut counts);
+            task.place(A, 2, None, None);
+            task.start(Time(5));
+            let end = TaskEnd {
+                outcome: Some(Outcome::Exited(0)),
+                stopped: false,
+                ended: Time(4),
+                ran_us: None,
+                node: Some(node),
+                epoch: 1,
+            };
+            task.merge_end(TaskState::Succeeded, &end);
+            assert_eq!((task.node, task.started), (Some(node), started));
+        }
     }
 
     #[test]
