@@ -15,6 +15,9 @@ use starling_wire::{JobSpec, NodeId, Readiness, Restart, TaskId, Time};
 pub use self::service::{App, Minute, Service};
 use crate::truth::log_normal;
 
+/// The length of a writer's burst.
+const FLUSH_SECONDS: f64 = 2.0;
+
 /// The behaviour of the tasks of a job. See [`World::set_workload`](crate::sim::World::set_workload).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Workload {
@@ -26,6 +29,8 @@ pub struct Workload {
     pub clients: usize,
     /// The cores that each task of [`Kind::Requests`] uses without requests.
     pub idle_cpu: f64,
+    /// The part of its time in which such a task reports a wait for a CPU, as servers that share a core do.
+    pub waiting: f64,
     /// The bytes per second that each task reads or writes.
     pub io_rate: u64,
     /// The bytes that a task of [`Kind::Compute`] reads per second of work.
@@ -36,6 +41,8 @@ pub struct Workload {
     /// The seconds that a task of [`Kind::Compute`] adds to each request on its machine, by writing `io_rate` to its disk.
     /// Both fall in proportion if the task is slowed.
     pub disk_wait: f64,
+    /// The seconds between the bursts in which that data reaches the disk. By default it does so steadily.
+    pub flush_interval: Option<f64>,
     /// The items in a queue, each of which is a second of work. Tasks of [`Kind::Compute`] idle while it is empty.
     pub queue: Option<f64>,
     /// The working set of each task, in bytes.
@@ -66,16 +73,24 @@ impl Workload {
         Self::new(Kind::Compute(program), 0.0)
     }
 
+    /// Whether the data of its tasks reaches the disk in this second.
+    pub(crate) fn is_flushing(&self, second: f64) -> bool {
+        self.flush_interval
+            .is_none_or(|interval| second % interval < FLUSH_SECONDS)
+    }
+
     const fn new(kind: Kind, rate: f64) -> Self {
         Self {
             kind,
             rate,
             clients: 0,
             idle_cpu: 0.0,
+            waiting: 0.0,
             io_rate: 0,
             input_rate: 0.0,
             is_noisy: false,
             disk_wait: 0.0,
+            flush_interval: None,
             queue: None,
             memory: 50 << 20,
             can_burst: false,

@@ -546,8 +546,9 @@ impl Running {
             let before = instance.cpu;
             match &self.workload.kind {
                 Kind::Requests(_) => {
-                    instance.idle_cpu +=
-                        self.workload.idle_cpu * now.since(self.since).as_secs_f64();
+                    let passed = now.since(self.since).as_secs_f64();
+                    instance.idle_cpu += self.workload.idle_cpu * passed;
+                    instance.lost += self.workload.waiting * passed;
                     instance.cpu = self.service.cpu(instance.key) + instance.idle_cpu;
                 }
                 Kind::Compute(_) if self.workload.queue == Some(0.0) => {}

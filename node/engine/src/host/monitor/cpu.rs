@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use starling_placement::Excess;
+use starling_placement::{Excess, Priority};
 use starling_wire::{Epoch, TaskId};
 
 use super::pressure::{Measured, Measurement};
@@ -169,8 +169,6 @@ impl CpuMeter {
         self.step = step;
         (self.total, self.throttling.over) = (total, total.over);
         if let Some(now) = step.share() {
-            #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-            self.demand.add(step.over, (1e3 * now.threads) as u32);
             let mean = |a: f64, b: f64| f64::midpoint(a, b);
             self.recent = Some(self.recent.map_or(now, |recent| CpuShare {
                 slowdown: mean(recent.slowdown, now.slowdown),
@@ -184,6 +182,20 @@ impl CpuMeter {
         }
         self.counted = (total, times + 1);
         span.share().map(|share| share.threads)
+    }
+
+    /// Adds the last reading to the demand. A service outweighs all borrowers, so it needs no more than it uses. Its
+    /// waits are those for other services, and would make a machine with idle CPU look full.
+    fn note_demand(&mut self, priority: Priority) {
+        let Some(share) = self.step.share() else {
+            return;
+        };
+        let cores = match priority >= Priority::Service {
+            true => share.threads / share.slowdown,
+            false => share.threads,
+        };
+        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+        self.demand.add(self.step.over, (1e3 * cores) as u32);
     }
 
     /// The difference between the last two readings, once.
@@ -247,7 +259,8 @@ impl Host {
             if held.epoch != epoch || *held.stage() != Stage::Running {
                 continue;
             }
-            let threads = held.cpu.take(total);
+            let (threads, priority) = (held.cpu.take(total), held.priority());
+            held.cpu.note_demand(priority);
             self.monitor.pressure.limit_blame(held.class_name(), total);
             used += held.cpu.used();
             self.monitor.measured.extend(
@@ -299,6 +312,7 @@ mod tests {
                     125
                 };
                 meter.take(time(second * 1_000, 0, wanted));
+                meter.note_demand(Priority::Service);
                 [CpuMeter::estimate, CpuMeter::lowest, CpuMeter::lasting]
                     .map(|it| it(&meter, 1_000))
             })

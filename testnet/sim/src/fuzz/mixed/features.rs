@@ -113,6 +113,7 @@ pub(super) const FEATURES: &[Feature] = &[
     row(Kind::Setting("worker"), 60, "backlog=1..60"),
     row(BATCH, 25, "noisy"),
     row(BATCH, 25, "writer"),
+    row(BATCH, 40, "flush=6..20"),
     row(BATCH, 35, "max-parallel=2..6"),
     row(BATCH, 50, "flaky"),
 

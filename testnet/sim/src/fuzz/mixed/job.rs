@@ -141,6 +141,7 @@ pub(super) fn workload(step: &Step) -> Option<Workload> {
     (workload.is_noisy, workload.input_rate) = (step.has("noisy"), 1e6);
     if step.has("writer") {
         (workload.disk_wait, workload.io_rate) = (2.0, 50 << 20);
+        workload.flush_interval = step.get("flush").map(f64::from);
     }
     workload.queue = step.get("backlog").map(f64::from);
     Some(workload)

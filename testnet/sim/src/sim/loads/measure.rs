@@ -9,7 +9,7 @@ use starling_engine::{Command, CpuTime, Input, TaskEvent};
 use starling_placement::Priority;
 use starling_sorted::SortedMap;
 use starling_wire::jobs::Progress;
-use starling_wire::{Epoch, TaskId};
+use starling_wire::{Epoch, TaskId, Time};
 
 use super::Instance;
 use crate::load::{Kind, Workload};
@@ -143,6 +143,7 @@ impl World {
 
     /// Sums the effects of noisy tasks and of writers on each machine.
     fn update_noise(&mut self) {
+        let second = self.now().since(Time::ZERO).as_secs_f64();
         for host in &mut self.loads.hosts {
             (host.is_noisy, host.disk_wait) = (false, 0.0);
         }
@@ -154,7 +155,9 @@ impl World {
                 };
                 let host = &mut self.loads.hosts[at as usize];
                 host.is_noisy |= load.workload.is_noisy && runs.treatment.weight != Some(0);
-                if let Kind::Compute(program) = &load.workload.kind {
+                if let Kind::Compute(program) = &load.workload.kind
+                    && load.workload.is_flushing(second)
+                {
                     let activity = (instance.cores / program.max_cores()).min(1.0);
                     host.disk_wait += activity * load.workload.disk_wait;
                 }

@@ -184,6 +184,23 @@ fn idle_reservations_are_used_within_seconds() {
 }
 
 #[test]
+fn a_service_lends_what_it_leaves_idle_although_its_requests_wait_for_a_cpu() {
+    let (mut world, node) = machine(true);
+    let workload = Workload {
+        waiting: 0.7,
+        ..Workload::requests(APP, 20.0)
+    };
+    let mut spec = job_for(&mut world, "web", workload, Sizing::default());
+    spec.need.cpu = 4_000;
+    world.submit(node, spec).unwrap();
+    let spec = queue(&mut world, "queue", compute(5.0), 1_000);
+    world.submit(node, spec).unwrap();
+    world.run_for(MINUTE);
+    let cores = world.load("queue").used / 60.0;
+    assert!(cores > 1.2, "{cores}");
+}
+
+#[test]
 fn tasks_that_borrow_survive_a_restart_and_are_evicted_only_for_a_lasting_need() {
     let (mut world, node) = machine(true);
     let mut spec = job_for(
@@ -281,15 +298,13 @@ fn a_writer_is_found_although_its_effect_outlasts_a_short_freeze() {
 fn a_writer_is_found_although_it_stalls_the_service_only_in_bursts() {
     let (mut world, node) = machine(true);
     serve(&mut world, node, one_replica(), 8.0);
-    let spec = queue(&mut world, "writer", writer(), 1);
+    let workload = Workload {
+        flush_interval: Some(20.0),
+        ..writer()
+    };
+    let spec = queue(&mut world, "writer", workload, 1);
     world.submit(node, spec).unwrap();
-    for second in 0..600 {
-        let is_flushing = second % 20 >= 18;
-        world.change_workload("writer", |writer| {
-            writer.disk_wait = if is_flushing { 0.8 } else { 0.0 };
-        });
-        world.run_for(SECOND);
-    }
+    world.run_for(10 * MINUTE);
     let learned = world.engine(node).unwrap().learned();
     assert_eq!(learned.victims(ClassId::of("writer")).count(), 1);
     let share = slow_share(&world, 4);
