@@ -362,6 +362,20 @@ fn the_work_on_a_queue_of_requests_does_not_pass_for_the_usual_load() {
 }
 
 #[test]
+fn a_short_stall_ends_the_pause_of_a_proved_writer_s_limits() {
+    let mut host = host_with_a_limited_writer();
+    host.run(4);
+    (host.cores, host.truth) = (0.03, |_| (0.0, 0.0));
+    host.run(4);
+    assert_eq!(host.step_of(WRITER), Some(Step::Weight));
+    host.truth = |_| (0.5, 0.0);
+    host.run(1);
+    host.truth = |_| (0.0, 0.0);
+    host.run(2);
+    assert_eq!(host.step_of(WRITER), Some(Step::DiskLimit));
+}
+
+#[test]
 fn a_short_stall_takes_back_the_relaxation_of_a_proved_class() {
     let mut host = host_with_a_limited_writer();
     let level = |host: &Host| host.restraint(WRITER).unwrap().level;

@@ -59,7 +59,7 @@ impl Watch {
             let held = self.held.get(&neighbour.class);
             self.proved.contains(&neighbour.class)
                 && self.is_unlimited_writer(neighbour)
-                && held.is_some_and(|held| held.is_relaxed)
+                && held.is_some_and(|held| held.is_relaxed || held.suspended > 0)
         };
         let writers: Vec<&Neighbour> = neighbours.iter().filter(may_burst).collect();
         let is_due = symptoms.is_late() && !writers.is_empty();
