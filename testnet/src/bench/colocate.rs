@@ -111,7 +111,7 @@ fn schedule() -> Vec<f64> {
 struct Period {
     /// The part of the CPU that was used.
     used: f64,
-    /// The completed batch work, relative to the most that the machines can do.
+    /// The batch work, relative to the most that the machines can do.
     work: f64,
     /// For each service, the share of its requests that missed the target.
     slow: Vec<f64>,

@@ -9,7 +9,6 @@ use tokio::time::Instant;
 
 use super::clients::{Client, SERVERS, Server};
 use super::cpu_group::CpuGroup;
-use super::live::request_cost;
 use super::{BenchError, Bound, STARLING, Table, Unit, mean};
 use crate::bench::real::lab::{Lab, Setup, merged, on, pause};
 
@@ -18,6 +17,8 @@ const TRIALS: u32 = 10;
 /// The `p95` target of the database, and the part of the core that its queries use when they do not overlap.
 const TARGET: Duration = Duration::from_millis(100);
 const LOAD: f64 = 0.25;
+/// The requests from which their cost is estimated.
+const CALIBRATION_REQUESTS: u32 = 400;
 /// The seconds for which the innocent neighbours run alone, and the most for which the noisy one runs.
 const CALM: u64 = 12;
 const NOISY: u64 = 60;
@@ -48,6 +49,19 @@ struct Verdict {
     named_after: Option<u64>,
     /// The number of other classes that were named.
     innocent: usize,
+}
+
+/// The CPU seconds of one request to an idle server.
+async fn request_cost(client: &Client) -> Result<f64, BenchError> {
+    let before = client.server_cpu();
+    for _ in 0..CALIBRATION_REQUESTS {
+        if client.request(Instant::now()).await.is_infinite() {
+            return Err(BenchError::Wrong(
+                "a request to an idle server failed".to_owned(),
+            ));
+        }
+    }
+    Ok((client.server_cpu() - before) / f64::from(CALIBRATION_REQUESTS))
 }
 
 /// Runs a culprit beside the innocent neighbours, each as a new class.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use rand::RngExt;
 use serde_json::json;
@@ -51,7 +52,7 @@ pub(super) enum Server {
 
 /// The connections to one server.
 pub(super) struct Client {
-    server: Server,
+    pub(super) server: Server,
     pub(super) job: String,
     /// The main process of the server.
     pid: u32,
@@ -87,7 +88,7 @@ impl Server {
         pid.ok_or_else(|| BenchError::Wrong(format!("{self:?} has not written its process ID")))
     }
 
-    /// Starts the server as a service with a `p95` target, and returns a client that has sent a request.
+    /// Starts the server as a service with a `p95` target, and returns a client that has its connections.
     pub(super) async fn start(self, lab: &Lab, p95: Duration) -> Result<Arc<Client>, BenchError> {
         let target = json!({ "p95": format!("{}ms", p95.as_millis()), "by_name": true });
         let keys = merged(on(SERVERS), &json!({ "target": target }));
@@ -130,6 +131,8 @@ impl Server {
         let answered = client.exchange(first).await;
         answered
             .map_err(|error| BenchError::Wrong(format!("{self:?} does not answer: {error}")))?;
+        // A client opens its pool in advance. PostgreSQL starts a process for each connection.
+        join_all((0..MAX_CONNECTIONS).map(|_| client.request(Instant::now()))).await;
         Ok(Arc::new(client))
     }
 }

@@ -13,7 +13,9 @@ use super::clients::{Client, SERVERS, Server};
 use super::cpu_group::CpuGroup;
 use super::pacer::Pacer;
 use super::{BenchError, PERIOD, Period, Policy, Run, STEP_PERIODS, schedule, share};
+use crate::bench::procs::tree_cpu;
 use crate::bench::real::lab::{Lab, Setup, merged, on};
+use crate::bench::sharing::quantile;
 
 const PROGRAMS: &[&str] = &[
     "taskset",
@@ -24,8 +26,8 @@ const PROGRAMS: &[&str] = &[
     "xz",
     "dd",
 ];
-/// The `p95` target of each server.
-const TARGET: Duration = Duration::from_millis(100);
+/// The `p95` target of each server. The servers alone must be able to meet it at the peak, where they share one core.
+const TARGET: Duration = Duration::from_millis(250);
 /// The name and one item of each queue.
 const QUEUES: [(&str, &str); 3] = [
     ("compile", "gcc -O2 -c source.c -o /dev/null"),
@@ -36,10 +38,11 @@ const QUEUES: [(&str, &str); 3] = [
     ),
 ];
 const QUEUE_LENGTH: u32 = 20_000;
-/// The file to which each completed item appends its CPU times.
+/// The file to which each item appends its process ID, and the one to which it appends its CPU times on success.
+const PID_FILE: &str = "pids";
 const WORK_FILE: &str = "times";
-/// The requests to each server from which their cost is first estimated.
-const CALIBRATION_REQUESTS: u32 = 400;
+/// The servers' own part of their load. The kernel and the proxy need the rest, as a run of the services alone shows.
+const SERVERS_PART: f64 = 0.92;
 /// The periods at the lowest load before the first that is judged.
 const WARM_UP: usize = 2;
 
@@ -59,30 +62,17 @@ fn core_times() -> Result<(f64, f64), BenchError> {
     Ok((busy / 100.0, (busy + idle + waiting) / 100.0))
 }
 
-/// The CPU seconds of one request on the idle servers' core.
-pub(super) async fn request_cost(client: &Client) -> Result<f64, BenchError> {
-    let (before, _) = core_times()?;
-    for _ in 0..CALIBRATION_REQUESTS {
-        if client.request(Instant::now()).await.is_infinite() {
-            return Err(BenchError::Wrong(
-                "a request to an idle server failed".to_owned(),
-            ));
-        }
-    }
-    Ok((core_times()?.0 - before) / f64::from(CALIBRATION_REQUESTS))
-}
-
 /// Sends each server an equal part of the load of each period. Returns the latencies by server and second.
 async fn send_all(
-    clients: &[(Arc<Client>, f64)],
+    clients: &[Arc<Client>],
     origin: Instant,
     loads: &[f64],
     seed: u64,
 ) -> Vec<Vec<Vec<f64>>> {
-    let senders = clients.iter().map(|(client, cost)| {
-        let mut pacer = Pacer::new(client, *cost);
+    let senders = clients.iter().map(|client| {
+        let mut pacer = Pacer::new(client);
         let seconds = loads.iter().flat_map(|load| [*load; PERIOD as usize]);
-        let rates = seconds.map(move |load| pacer.rate(load / clients.len() as f64));
+        let rates = seconds.map(move |load| pacer.rate(SERVERS_PART * load / clients.len() as f64));
         Arc::clone(client).send(origin, rates, seed)
     });
     join_all(senders).await
@@ -113,21 +103,25 @@ async fn start_queues(lab: &Lab, group: Option<&CpuGroup>) -> Result<(), BenchEr
                 &json!({ "priority": "best-effort", "request": { "cpu": 0.001 }, "max_parallel": 3 }),
             );
         }
-        let item = format!("{item} && times >>{WORK_FILE}");
+        let item = format!("echo $$ >>{PID_FILE}; {item} && times >>{WORK_FILE}");
         let script = group.map_or_else(|| item.clone(), |group| group.around(&item));
         lab.submit(name, &script, &keys).await?;
     }
     Ok(())
 }
 
-/// The CPU seconds of the items that have succeeded. The shell prints them as `0m1.25s`.
+/// The CPU seconds of the items that have succeeded or still run. An item that is evicted loses its work.
 fn work_done(lab: &Lab) -> f64 {
+    // The shell prints times as `0m1.25s`.
     let seconds = |time: &str| {
         let (minutes, seconds) = time.strip_suffix('s')?.split_once('m')?;
         Some(60.0 * minutes.parse::<f64>().ok()? + seconds.parse::<f64>().ok()?)
     };
-    let times = fs::read_to_string(lab.file(WORK_FILE)).unwrap_or_default();
-    times.split_whitespace().filter_map(seconds).sum()
+    let read = |name| fs::read_to_string(lab.file(name)).unwrap_or_default();
+    let (times, pids) = (read(WORK_FILE), read(PID_FILE));
+    let completed = times.split_whitespace().filter_map(seconds);
+    let running = pids.lines().flat_map(str::parse).map(tree_cpu);
+    completed.chain(running).sum()
 }
 
 fn slow_share<'a>(latencies: impl IntoIterator<Item = &'a Vec<f64>>) -> f64 {
@@ -150,12 +144,7 @@ async fn measure(
 ) -> Result<Run, BenchError> {
     let mut clients = Vec::new();
     for server in [Server::Nginx, Server::Postgres, Server::Redis] {
-        let client = server.start(lab, TARGET).await?;
-        let cost = request_cost(&client).await?;
-        if is_verbose {
-            eprintln!("    {server:?}: {:.1} ms per request", 1e3 * cost);
-        }
-        clients.push((client, cost));
+        clients.push(server.start(lab, TARGET).await?);
     }
     if policy != Policy::Alone {
         start_queues(lab, group).await?;
@@ -171,7 +160,7 @@ async fn measure(
             sleep_until(origin + at * Duration::from_secs(PERIOD.into())).await;
             readings.push((core_times()?, work_done(lab)));
             if is_verbose {
-                let tasks = lab.client().job_performance(&clients[1].0.job).await?.tasks;
+                let tasks = lab.client().job_performance(&clients[1].job).await?.tasks;
                 let notes = tasks.iter().flat_map(|task| &task.guard);
                 notes.for_each(|note| eprintln!("    period {at}: {note}"));
             }
@@ -180,6 +169,11 @@ async fn measure(
     };
     let (latencies, readings) = tokio::join!(send_all(&clients, origin, &loads, seed), observe);
     let (readings, length) = (readings?, PERIOD as usize);
+    for (client, seconds) in clients.iter().zip(&latencies).filter(|_| is_verbose) {
+        let p95 = |period: &[Vec<f64>]| 1e3 * quantile(period.concat(), 0.95);
+        let all: Vec<f64> = seconds.chunks(length).skip(WARM_UP).map(p95).collect();
+        eprintln!("    p95 of {:?} in ms: {all:.0?}", client.server);
+    }
     let periods = (WARM_UP..loads.len()).map(|at| {
         let ((busy, total), work) = readings[at];
         let ((busy_before, total_before), work_before) = readings[at - 1];

@@ -5,7 +5,8 @@ use super::clients::Client;
 
 /// The part of the past measurements that is kept from one second to the next.
 const MEMORY: f64 = 0.7;
-/// The first estimate of a request's cost counts as this many requests.
+/// The first estimate of a request's CPU seconds, and the number of requests as which it counts.
+const FIRST_COST: f64 = 0.005;
 const FIRST_REQUESTS: f64 = 20.0;
 
 /// CPU seconds, and the requests that were answered in them.
@@ -32,13 +33,12 @@ pub(super) struct Pacer<'a> {
 }
 
 impl<'a> Pacer<'a> {
-    /// `cost` is the first estimate of the CPU seconds of a request.
-    pub(super) fn new(client: &'a Client, cost: f64) -> Self {
+    pub(super) fn new(client: &'a Client) -> Self {
         Self {
             client,
             total: Work::done_by(client),
             recent: Work {
-                seconds: FIRST_REQUESTS * cost,
+                seconds: FIRST_REQUESTS * FIRST_COST,
                 requests: FIRST_REQUESTS,
             },
         }
