@@ -379,8 +379,7 @@ impl Watch {
             return None;
         };
         self.active_at_freeze = active_classes(neighbours).collect();
-        let mut frozen = neighbours.to_vec();
-        frozen.retain(|neighbour| suspects.contains(&neighbour.class));
+        let frozen = of_classes(neighbours, &suspects);
         let is_confounded = frozen.iter().any(|suspect| {
             let mut all = neighbours.iter();
             all.any(|other| self.may_be_mistaken_for(suspect, other))
@@ -483,6 +482,12 @@ impl Watch {
 fn active_classes(neighbours: &[Neighbour]) -> impl Iterator<Item = ClassId> {
     let active = neighbours.iter().filter(|neighbour| neighbour.is_active());
     active.map(|neighbour| neighbour.class)
+}
+
+fn of_classes(neighbours: &[Neighbour], classes: &Suspects) -> Vec<Neighbour> {
+    let mut selected = neighbours.to_vec();
+    selected.retain(|neighbour| classes.contains(&neighbour.class));
+    selected
 }
 
 /// Whether these neighbours may be the cause of the symptoms. A service that waits for a CPU while they get almost

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{LONG_LAG, Restrained, TRIAL_PERIODS, Watch, active_classes, may_explain};
+use super::{LONG_LAG, Restrained, TRIAL_PERIODS, Watch, active_classes, may_explain, of_classes};
 use crate::classes::ClassId;
 use crate::guard::probe::Suspects;
 use crate::guard::restraint::LEVELS_AFTER_PROOF;
@@ -34,12 +34,6 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    fn suspects_among(&self, neighbours: &[Neighbour]) -> Vec<Neighbour> {
-        let mut suspects = neighbours.to_vec();
-        suspects.retain(|neighbour| self.suspects.contains(&neighbour.class));
-        suspects
-    }
-
     const fn relapse_periods(&self) -> u32 {
         match self.has_writer {
             true => WRITER_RELAPSE_PERIODS,
@@ -117,7 +111,7 @@ impl Watch {
         }
         if trial.kind == TrialKind::Thaw
             && trial.age > lag
-            && may_explain(&trial.suspects_among(neighbours), symptoms)
+            && may_explain(&of_classes(neighbours, &trial.suspects), symptoms)
             && let Some(slowdown) = self.probes.note_thawed(&trial.suspects, symptoms)
         {
             return self.on_proof(&trial, slowdown, neighbours);

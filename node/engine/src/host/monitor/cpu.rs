@@ -35,6 +35,23 @@ pub(crate) struct CpuShare {
     pub(crate) threads: f64,
 }
 
+#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+impl CpuShare {
+    /// CPU use in millicores.
+    fn used(self) -> u32 {
+        (1e3 * self.threads / self.slowdown) as u32
+    }
+
+    /// CPU demand in millicores. A service outweighs all borrowers, so it needs no more than it uses. Its waits are
+    /// those for other services, and would make a machine with idle CPU look full.
+    fn demand(self, priority: Priority) -> u32 {
+        match priority >= Priority::Service {
+            true => self.used(),
+            false => (1e3 * self.threads) as u32,
+        }
+    }
+}
+
 impl CpuTime {
     /// The difference from an earlier reading.
     pub(super) fn since(self, before: Self) -> Self {
@@ -164,11 +181,12 @@ impl CpuMeter {
     }
 
     /// Adds a reading. Returns the mean number of runnable threads if a span is complete.
-    pub(super) fn take(&mut self, total: CpuTime) -> Option<f64> {
+    pub(super) fn take(&mut self, total: CpuTime, priority: Priority) -> Option<f64> {
         let step = total.since(self.total);
         self.step = step;
         (self.total, self.throttling.over) = (total, total.over);
         if let Some(now) = step.share() {
+            self.demand.add(step.over, now.demand(priority));
             let mean = |a: f64, b: f64| f64::midpoint(a, b);
             self.recent = Some(self.recent.map_or(now, |recent| CpuShare {
                 slowdown: mean(recent.slowdown, now.slowdown),
@@ -182,20 +200,6 @@ impl CpuMeter {
         }
         self.counted = (total, times + 1);
         span.share().map(|share| share.threads)
-    }
-
-    /// Adds the last reading to the demand. A service outweighs all borrowers, so it needs no more than it uses. Its
-    /// waits are those for other services, and would make a machine with idle CPU look full.
-    fn note_demand(&mut self, priority: Priority) {
-        let Some(share) = self.step.share() else {
-            return;
-        };
-        let cores = match priority >= Priority::Service {
-            true => share.threads / share.slowdown,
-            false => share.threads,
-        };
-        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-        self.demand.add(self.step.over, (1e3 * cores) as u32);
     }
 
     /// The difference between the last two readings, once.
@@ -234,10 +238,8 @@ impl CpuMeter {
     }
 
     /// CPU use in millicores.
-    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
     pub(in crate::host) fn used(&self) -> u32 {
-        let used = |share: CpuShare| (1e3 * share.threads / share.slowdown) as u32;
-        self.recent.map_or(0, used)
+        self.recent.map_or(0, CpuShare::used)
     }
 
     /// The mean number of runnable threads of a task that exited before its first span was complete.
@@ -259,8 +261,7 @@ impl Host {
             if held.epoch != epoch || *held.stage() != Stage::Running {
                 continue;
             }
-            let (threads, priority) = (held.cpu.take(total), held.priority());
-            held.cpu.note_demand(priority);
+            let threads = held.cpu.take(total, held.priority());
             self.monitor.pressure.limit_blame(held.class_name(), total);
             used += held.cpu.used();
             self.monitor.measured.extend(
@@ -311,8 +312,7 @@ mod tests {
                 } else {
                     125
                 };
-                meter.take(time(second * 1_000, 0, wanted));
-                meter.note_demand(Priority::Service);
+                meter.take(time(second * 1_000, 0, wanted), Priority::Service);
                 [CpuMeter::estimate, CpuMeter::lowest, CpuMeter::lasting]
                     .map(|it| it(&meter, 1_000))
             })
@@ -331,11 +331,17 @@ mod tests {
     #[test]
     fn threads_are_counted_once_a_span_and_for_short_tasks_at_their_end() {
         let mut meter = CpuMeter::default();
-        assert_eq!(meter.take(time(1_000, 0, 500)), None);
+        assert_eq!(meter.take(time(1_000, 0, 500), Priority::Service), None);
         assert_eq!(meter.end(), Some(0.5));
-        assert_eq!(meter.take(time(4_000, 0, 2_000)), Some(0.5));
-        assert_eq!(meter.take(time(9_000, 0, 7_000)), None);
+        assert_eq!(
+            meter.take(time(4_000, 0, 2_000), Priority::Service),
+            Some(0.5)
+        );
+        assert_eq!(meter.take(time(9_000, 0, 7_000), Priority::Service), None);
         assert_eq!(meter.end(), None);
-        assert_eq!(meter.take(time(34_000, 0, 32_000)), Some(1.0));
+        assert_eq!(
+            meter.take(time(34_000, 0, 32_000), Priority::Service),
+            Some(1.0)
+        );
     }
 }

@@ -341,11 +341,12 @@ mod tests {
 
     /// Adds a reading to a meter. The arguments are totals in milliseconds.
     fn measure(cpu: &mut CpuMeter, over: u64, wanted: u64, throttled: u64) {
-        cpu.take(CpuTime {
+        let total = CpuTime {
             over: Duration::from_millis(over),
             wanted: Duration::from_millis(wanted),
             ..CpuTime::default()
-        });
+        };
+        cpu.take(total, starling_placement::Priority::Batch);
         cpu.set_throttled(Duration::from_millis(throttled));
     }
 
