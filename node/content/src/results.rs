@@ -38,7 +38,7 @@ pub struct Results {
     pub is_copy: bool,
     /// Whether the attempt did not succeed, so that its files may be incomplete.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_failed: bool,
+    pub is_partial: bool,
     /// If no file matched, the first files that the directory had.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unmatched: Vec<String>,
@@ -178,7 +178,7 @@ impl ResultStore {
             at,
             kept: Ok(content),
             is_copy: true,
-            has_failed: false,
+            is_partial: false,
             unmatched: Vec::new(),
         };
         self.put(task, results)
@@ -195,7 +195,7 @@ impl ResultStore {
         at: Time,
     ) -> Result<(), String> {
         let is_interrupted = *outcome == Outcome::Stopped || !outcome.is_final();
-        if is_interrupted && self.get(task).is_some_and(|known| !known.has_failed) {
+        if is_interrupted && self.get(task).is_some_and(|known| !known.is_partial) {
             // After a partition, an owner may start a task again before it learns of its success.
             return Ok(());
         }
@@ -208,7 +208,7 @@ impl ResultStore {
             at,
             kept: kept.clone(),
             is_copy: false,
-            has_failed: *outcome != Outcome::Exited(0),
+            is_partial: *outcome != Outcome::Exited(0),
             unmatched: if is_empty {
                 first_files(directory)
             } else {
@@ -286,7 +286,7 @@ mod tests {
             kept.collect((task, epoch), &outcome, &at("task"), &all, Time::ZERO)
                 .unwrap();
             let results = kept.get(task).unwrap();
-            (results.epoch, results.has_failed)
+            (results.epoch, results.is_partial)
         };
         assert_eq!(end(1, Outcome::Exited(1)), (1, true));
         assert_eq!(end(2, Outcome::Stopped), (2, true));

@@ -95,17 +95,21 @@ impl<'a> Page<'a> {
         Some((indexes.next()?, *self.open.last_key_value()?.0))
     }
 
-    /// Takes the records of `node`. A record on another node than the host may be from an attempt that does not count.
+    /// Takes the records of `node`. Another node than the host counts only with a copy; its own run was a duplicate.
     fn add(&mut self, node: NodeId, records: impl IntoIterator<Item = (u32, Results)>) {
         for (index, results) in records {
             let Some(&(at, host)) = self.open.get(&index) else {
                 continue;
             };
-            if results.epoch != self.tasks[at].epoch && (host != node || results.is_copy) {
+            let counts = match results.is_copy {
+                true => results.epoch == self.tasks[at].epoch,
+                false => node == host,
+            };
+            if !counts {
                 continue;
             }
             // After a partition, the task may have the epoch of a duplicate that was stopped.
-            if results.has_failed && self.tasks[at].state == TaskState::Succeeded {
+            if results.is_partial && self.tasks[at].state == TaskState::Succeeded {
                 continue;
             }
             // If no file matched, only the host knows which files there were.
@@ -191,13 +195,13 @@ mod tests {
         }
     }
 
-    fn record(epoch: u64, size: u64, has_failed: bool) -> [(u32, Results); 1] {
+    fn record(epoch: u64, size: u64, is_partial: bool) -> [(u32, Results); 1] {
         let results = Results {
             epoch,
             at: Time::ZERO,
             kept: Ok((Digest([1; 32]), size)),
             is_copy: false,
-            has_failed,
+            is_partial,
             unmatched: Vec::new(),
         };
         [(0, results)]
@@ -207,10 +211,18 @@ mod tests {
     fn the_files_of_a_stopped_duplicate_are_not_those_of_a_succeeded_task() {
         let tasks = [task(TaskState::Succeeded, 2)];
         let mut page = Page::new(&tasks);
-        page.add(OTHER, record(2, 10, true));
+        page.add(HOST, record(2, 10, true));
         assert_eq!(page.found[0].node, None);
         page.add(HOST, record(1, 99, false));
         assert_eq!(page.found[0].size, 99);
+    }
+
+    #[test]
+    fn the_record_of_a_duplicate_counts_for_nothing_even_without_a_failure() {
+        let tasks = [task(TaskState::Succeeded, 2)];
+        let mut page = Page::new(&tasks);
+        page.add(OTHER, record(2, 10, false));
+        assert_eq!(page.found[0].node, None);
     }
 
     #[test]
