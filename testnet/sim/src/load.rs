@@ -30,7 +30,7 @@ pub struct Workload {
     /// The cores that each task of [`Kind::Requests`] uses without requests.
     pub idle_cpu: f64,
     /// The part of its time in which such a task reports a wait for a CPU, as servers that share a core do.
-    pub waiting: f64,
+    pub wait_share: f64,
     /// The bytes per second that each task reads or writes.
     pub io_rate: u64,
     /// The bytes that a task of [`Kind::Compute`] reads per second of work.
@@ -85,7 +85,7 @@ impl Workload {
             rate,
             clients: 0,
             idle_cpu: 0.0,
-            waiting: 0.0,
+            wait_share: 0.0,
             io_rate: 0,
             input_rate: 0.0,
             is_noisy: false,

@@ -40,6 +40,7 @@ fn workload(rng: &mut ChaCha12Rng, name: &str) -> Workload {
         _ => Workload::compute(Program::amdahl(0.1, 2.0, rng.random_range(5.0..60.0))),
     };
     workload.can_burst = rng.random_bool(0.3);
+    workload.wait_share = [0.0, 0.0, 0.3, 0.7][rng.random_range(0..4)];
     workload
 }
 

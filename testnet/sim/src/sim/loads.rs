@@ -548,7 +548,7 @@ impl Running {
                 Kind::Requests(_) => {
                     let passed = now.since(self.since).as_secs_f64();
                     instance.idle_cpu += self.workload.idle_cpu * passed;
-                    instance.lost += self.workload.waiting * passed;
+                    instance.lost += self.workload.wait_share * passed;
                     instance.cpu = self.service.cpu(instance.key) + instance.idle_cpu;
                 }
                 Kind::Compute(_) if self.workload.queue == Some(0.0) => {}

@@ -187,7 +187,7 @@ fn idle_reservations_are_used_within_seconds() {
 fn a_service_lends_what_it_leaves_idle_although_its_requests_wait_for_a_cpu() {
     let (mut world, node) = machine(true);
     let workload = Workload {
-        waiting: 0.7,
+        wait_share: 0.7,
         ..Workload::requests(APP, 20.0)
     };
     let mut spec = job_for(&mut world, "web", workload, Sizing::default());
